@@ -10,6 +10,7 @@ mod contract;
 mod discovery;
 mod events;
 mod founding;
+mod front;
 mod group;
 mod host_check;
 mod json;
@@ -49,6 +50,7 @@ use tokio::{
 pub use self::listener::{BindError, Listener, bind, try_bind};
 use self::{
     bounds::Capacity,
+    front::Front,
     listener::Reach,
     state::{Api, Shared},
     stopping::Stopping,
@@ -68,7 +70,7 @@ pub async fn serve(
     let stopping = Stopping::new(stopping);
     let capacity = Capacity::of(descriptors::allowed());
     let shared = Arc::new(Shared::new(configuration, capacity, stopping.clone()));
-    let router = routes::router(Api { handle, shared });
+    let front = Arc::new(Front::new(Api { handle: handle.into(), shared }));
     let places = || Arc::new(Semaphore::new(capacity.connections));
     let (local, exposed) = (places(), places());
     let mut loops = JoinSet::new();
@@ -78,7 +80,7 @@ pub async fn serve(
             Reach::Local => &local,
             Reach::Exposed => &exposed,
         };
-        loops.spawn(server::accept(listener, router.clone(), places.clone(), stopping.clone()));
+        loops.spawn(server::accept(listener, front.clone(), places.clone(), stopping.clone()));
     }
     tokio::select! {
         () = shutdown => {}

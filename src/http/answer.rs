@@ -65,7 +65,7 @@ impl Answer {
 
     /// The response: 304 if the client has this state already.
     pub(super) fn to_client(&self, request: &HeaderMap) -> Response {
-        let etag = format!("W/\"{}\"", self.tag);
+        let etag = ["W/\"", &self.tag, "\""].concat();
         let known = request
             .get_all(IF_NONE_MATCH)
             .iter()

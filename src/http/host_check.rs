@@ -2,35 +2,25 @@
 //! browser. A name that an attacker has pointed at this host (DNS rebinding) shows in `Host`, a page of another origin
 //! in `Origin`.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddrV4};
 
 use axum::{
-    extract::{Request, State},
+    extract::Request,
     http::{
         StatusCode, Version,
         header::{HOST, ORIGIN},
         uri::Authority,
     },
-    middleware::Next,
-    response::{IntoResponse, Response},
 };
 
-use super::{listener::Arrival, problem::Problem, state::Api, token_check::PROBES};
+use super::{listener::Arrival, problem::Problem, token_check::PROBES};
 
 /// Passes on requests for a name of ours from a page of ours, or from no page at all. No browser opens a unix socket, so
 /// that requests over one always pass.
-pub(super) async fn check(State(api): State<Api>, request: Request, next: Next) -> Response {
-    let Some(Arrival { local: Some(local), .. }) = request.extensions().get().copied() else {
-        return next.run(request).await;
-    };
+pub(super) fn check(request: &Request, arrival: Arrival, allowed: &[String]) -> Result<(), Problem> {
     // A load balancer names whom it likes, and there is nothing in the answer for a page.
-    if PROBES.contains(&request.uri().path()) {
-        return next.run(request).await;
-    }
-    match require_own_name(&request, local, &api.shared.configuration.now().config.http_allow_hosts) {
-        Ok(()) => next.run(request).await,
-        Err(problem) => problem.into_response(),
-    }
+    let local = arrival.local.filter(|_| !PROBES.contains(&request.uri().path()));
+    local.map_or(Ok(()), |local| require_own_name(request, local, allowed))
 }
 
 fn require_own_name(request: &Request, local: IpAddr, allowed: &[String]) -> Result<(), Problem> {
@@ -67,6 +57,10 @@ fn require_own_name(request: &Request, local: IpAddr, allowed: &[String]) -> Res
 /// True if `asked`, a host with or without a port, is a loopback name, the address at which the connection arrived, or an
 /// allowed name. Ports are not compared: they change on the way through a forwarded port.
 fn is_ours(asked: &str, local: IpAddr, allowed: &[String]) -> bool {
+    // Nearly every request names 127.0.0.1, which takes no allocation to tell.
+    if asked.parse::<SocketAddrV4>().is_ok_and(|addr| addr.ip().is_loopback()) {
+        return true;
+    }
     let Ok(authority) = asked.parse::<Authority>() else {
         return false;
     };

@@ -1,12 +1,8 @@
 //! Requests as they are counted for `GET /metrics`.
 
-use std::{sync::Arc, time::Instant};
+use std::time::Duration;
 
-use axum::{
-    extract::{Request, State},
-    middleware::Next,
-    response::Response,
-};
+use axum::http::StatusCode;
 use prometheus_client::{
     metrics::{counter::Counter, family::Family, histogram::Histogram},
     registry::Registry,
@@ -16,7 +12,7 @@ use prometheus_client::{
 const BOUNDS: [f64; 9] = [0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0];
 
 /// Answers by their status.
-type ByStatus = Family<[(&'static str, String); 1], Counter>;
+type ByStatus = Family<[(&'static str, u16); 1], Counter>;
 
 /// The counters, which all requests share.
 #[derive(Debug)]
@@ -36,21 +32,12 @@ impl Requests {
         let help = "Time to an answer, but for requests that wait for a change";
         registry.register("http_request_seconds", help, self.seconds.clone());
     }
-}
 
-/// Counts a request and its answer.
-pub(super) async fn count(State(requests): State<Arc<Requests>>, request: Request, next: Next) -> Response {
-    let waits = request.uri().query().is_some_and(|query| query.contains("index="));
-    let began = now();
-    let response = next.run(request).await;
-    requests.answers.get_or_create(&[("code", response.status().as_str().to_owned())]).inc();
-    if !waits {
-        requests.seconds.observe(began.elapsed().as_secs_f64());
+    /// Counts an answer, and the time that it took unless it waited for a change.
+    pub(super) fn count(&self, status: StatusCode, took: Option<Duration>) {
+        self.answers.get_or_create(&[("code", status.as_u16())]).inc();
+        if let Some(took) = took {
+            self.seconds.observe(took.as_secs_f64());
+        }
     }
-    response
-}
-
-#[expect(clippy::disallowed_methods, reason = "how long an answer takes is no matter of the core")]
-fn now() -> Instant {
-    Instant::now()
 }

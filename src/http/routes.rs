@@ -6,7 +6,6 @@ use axum::{
     Router,
     handler::Handler,
     http::{Method, StatusCode, Uri},
-    middleware,
     response::{Redirect, Response},
     routing,
 };
@@ -16,13 +15,13 @@ use chronik_providers::nearest;
 use super::{
     about, act, configuration,
     contract::{self, Route},
-    discovery, events, founding, host_check,
+    discovery, events, founding,
     json::{done, json},
     keys, members, metrics, notices,
     problem::Problem,
-    quorum, reachability, requests, rtt,
+    quorum, reachability, rtt,
     state::Api,
-    token_check, ui, untaken, voters,
+    ui, voters,
 };
 use crate::api;
 
@@ -218,27 +217,19 @@ async fn openapi() -> Response {
     done(DOCUMENT.get_or_init(|| json(&contract::document(&routes()))).clone())
 }
 
-/// The router, with the checks of host and token before every answer.
+/// The router; `front` has the checks before it.
 pub(super) fn router(api: Api) -> Router {
     let routes = routes();
     let paths: Vec<_> = routes.iter().map(|route| route.path).collect();
     let router = routes
         .into_iter()
         .fold(Router::new(), |router, Route { path, handler, .. }| router.route(path, handler));
-    let router = router
+    router
         // Without a slash, for a proxy may have a path of its own before it.
         .route("/", routing::get(|| async { Redirect::temporary("ui") }))
         .fallback(move |uri: Uri| ready(unknown_path(uri.path(), &paths)))
         .method_not_allowed_fallback(wrong_method)
-        .with_state(api.clone());
-    // A layer wraps each route of its router, which takes memory: this one has a single route for all.
-    let requests = api.shared.requests.clone();
-    Router::new()
-        .fallback_service(router)
-        .layer(middleware::from_fn_with_state(api.clone(), untaken::check))
-        .layer(middleware::from_fn_with_state(api.clone(), token_check::check))
-        .layer(middleware::from_fn_with_state(api, host_check::check))
-        .layer(middleware::from_fn_with_state(requests, requests::count))
+        .with_state(api)
 }
 
 fn unknown_path(path: &str, paths: &[&str]) -> Problem {

@@ -49,7 +49,7 @@ pub(super) fn api() -> (Api, watch::Sender<Arc<Snapshot>>, watch::Sender<bool>) 
         Capacity::of(u64::MAX),
         Stopping::new(stopping),
     );
-    (Api { handle: Handle::new(seen, commands), shared: Arc::new(shared) }, snapshots, stop)
+    (Api { handle: Handle::new(seen, commands).into(), shared: Arc::new(shared) }, snapshots, stop)
 }
 
 /// The cluster when its membership has this index.

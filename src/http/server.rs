@@ -8,12 +8,9 @@ use std::{
     },
 };
 
-use axum::Router;
-use hyper::{Request, body::Incoming, server::conn::http1, service::Service};
-use hyper_util::{
-    rt::{TokioIo, TokioTimer},
-    service::TowerToHyperService,
-};
+use futures_util::FutureExt as _;
+use hyper::{Request, body::Incoming, server::conn::http1};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::{Semaphore, oneshot},
@@ -24,6 +21,7 @@ use tokio_io_timeout::TimeoutStream;
 
 use super::{
     bounds::{CROWD, DRAIN_MAX, HEAD_MAX, HEAD_WITHIN, HEAD_WITHIN_CROWD, HEADERS_MAX, WRITE_STALL_MAX},
+    front::Front,
     listener::{Arrival, Listener, Stream},
     stopping::Stopping,
 };
@@ -32,7 +30,12 @@ use crate::accepting::{AcceptFailures, Crowd};
 /// Accepts connections, each of which takes one of the `places`, until the server stops; then lets the answers in flight
 /// finish. In a crowd each new client sends the eldest one away, which goes at once if nothing is being done for it, and else with
 /// its answer.
-pub(super) async fn accept(listener: Listener, router: Router, places: Arc<Semaphore>, stopping: Stopping) {
+pub(super) async fn accept(
+    listener: Listener,
+    front: Arc<Front>,
+    places: Arc<Semaphore>,
+    stopping: Stopping,
+) {
     let mut connections = JoinSet::new();
     let mut clients = Crowd::default();
     let mut failures = AcceptFailures::default();
@@ -65,12 +68,12 @@ pub(super) async fn accept(listener: Listener, router: Router, places: Arc<Semap
             tokio::task::yield_now().await;
         }
         let sent_away = clients.admit();
-        let (router, stopping) = (router.clone(), stopping.clone());
+        let (front, stopping) = (front.clone(), stopping.clone());
         connections.spawn(async move {
             let _place = place;
             match stream {
-                Stream::Tcp(stream) => converse(stream, arrival, router, stopping, sent_away).await,
-                Stream::Unix(stream) => converse(stream, arrival, router, stopping, sent_away).await,
+                Stream::Tcp(stream) => converse(stream, arrival, front, stopping, sent_away).await,
+                Stream::Unix(stream) => converse(stream, arrival, front, stopping, sent_away).await,
             }
         });
     }
@@ -85,16 +88,15 @@ pub(super) async fn accept(listener: Listener, router: Router, places: Arc<Semap
 async fn converse(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     arrival: Arrival,
-    router: Router,
+    front: Arc<Front>,
     stopping: Stopping,
     sent_away: oneshot::Receiver<()>,
 ) {
-    let routes = TowerToHyperService::new(router);
+    let front = &*front;
     let has_asked = &AtomicBool::new(false);
-    let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
+    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
         has_asked.store(true, Ordering::Relaxed);
-        request.extensions_mut().insert(arrival);
-        routes.call(request)
+        front.answer(request, arrival).never_error()
     });
     let mut stream = Box::pin(TimeoutStream::new(stream));
     stream.as_mut().set_write_timeout_pinned(Some(WRITE_STALL_MAX));

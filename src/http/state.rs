@@ -25,7 +25,8 @@ use crate::{
 /// A handle on the agent, and the part of the server that all requests share.
 #[derive(Debug, Clone)]
 pub(super) struct Api {
-    pub(super) handle: Handle,
+    /// Shared, since the router clones this several times for each request.
+    pub(super) handle: Arc<Handle>,
     pub(super) shared: Arc<Shared>,
 }
 
@@ -39,7 +40,7 @@ pub(super) struct Shared {
     /// One permit for each request that waits for a change.
     pub(super) polls: Arc<Semaphore>,
     pub(super) rendered: Rendered,
-    pub(super) requests: Arc<Requests>,
+    pub(super) requests: Requests,
     /// Long answers that clients have not taken yet.
     pub(super) untaken: Arc<Budget>,
     pub(super) stopping: Stopping,
@@ -55,7 +56,7 @@ impl Shared {
             capacity,
             polls: Arc::new(Semaphore::new(capacity.long_polls)),
             rendered: Rendered::new(),
-            requests: Arc::new(Requests::new()),
+            requests: Requests::new(),
             untaken: Budget::new("api_bytes", UNTAKEN_MAX, UNTAKEN_MAX),
             stopping,
         }

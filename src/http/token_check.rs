@@ -2,39 +2,31 @@
 //! everything needs it but the probes, which tell nothing that is worth hiding.
 
 use axum::{
-    extract::{Request, State},
+    extract::Request,
     http::{
         HeaderValue, Method, StatusCode,
         header::{AUTHORIZATION, WWW_AUTHENTICATE},
     },
-    middleware::Next,
     response::{IntoResponse, Response},
 };
 
-use super::{
-    listener::{Arrival, Reach},
-    problem::Problem,
-    state::Api,
-};
+use super::{listener::Reach, problem::Problem};
 use crate::token::Token;
 
 /// Paths for an orchestrator's probes, which bring no token.
 pub(super) const PROBES: [&str; 2] = ["/livez", "/readyz"];
 
-pub(super) async fn check(State(api): State<Api>, request: Request, next: Next) -> Response {
-    // A connection of unknown arrival counts as one from elsewhere.
-    let reach = request.extensions().get().map_or(Reach::Exposed, |arrival: &Arrival| arrival.reach);
-    if !needs_token(&request, reach)
-        || has_token(&request, api.shared.configuration.now().token.as_ref(), reach)
-    {
-        return next.run(request).await;
+/// The answer to a request that needs the token and does not bring it; `None` for all others.
+pub(super) fn refusal(request: &Request, reach: Reach, token: Option<&Token>) -> Option<Response> {
+    if !needs_token(request, reach) || has_token(request, token, reach) {
+        return None;
     }
     let detail = "this needs the token of the agent's --http-token-file: send `Authorization: Bearer TOKEN`, or give \
                   the command --http-token-file FILE";
     let mut refused = Problem::new(StatusCode::UNAUTHORIZED, detail).into_response();
     let how = HeaderValue::from_static("Bearer realm=\"chronik-agent\"");
     refused.headers_mut().insert(WWW_AUTHENTICATE, how);
-    refused
+    Some(refused)
 }
 
 fn needs_token(request: &Request, reach: Reach) -> bool {
