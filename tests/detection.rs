@@ -72,10 +72,49 @@ fn a_crash_is_known_to_all_within_the_goal() {
 
 #[test]
 fn a_silent_host_is_known_to_all_within_the_goal() {
-    for (count, seeds, median, worst) in [(3, 20, 1.6, 2.5), (10, 20, 1.6, 2.5), (60, 6, 3.0, 4.0)] {
+    for (count, seeds, median, worst) in [(3, 20, 1.0, 1.6), (10, 20, 1.0, 1.6), (60, 6, 1.3, 2.0)] {
         let took = known_after(count, seeds, |world, others, gone| world.cut(others, &[gone]));
         let measured = figures(&format!("a silent host, {count} members"), took);
         assert!(measured.median <= median && measured.worst <= worst, "{measured:?}");
+    }
+}
+
+/// Cuts the last member off for a while, and waits for what comes of it.
+pub(crate) fn outage(world: &mut World, nodes: &[Node], lasts: Duration) {
+    let (away, others) = nodes.split_last().unwrap();
+    world.cut(others, &[*away]);
+    world.run_for(lasts);
+    world.mend();
+    world.run_for(5 * SECOND);
+}
+
+#[test]
+fn a_host_may_be_away_for_half_a_second_and_for_longer_where_datagrams_get_lost() {
+    for (count, seed) in [3, 10].into_iter().flat_map(|count| (0..20).map(move |seed| (count, seed))) {
+        let (mut world, nodes) = settled(seed, count);
+        world.run_for(Duration::from_millis(seed * 37));
+        outage(&mut world, &nodes, SECOND / 2);
+        assert_eq!(failures(&world), [], "{count} members, seed {seed}");
+        world.network.udp_cuts.extend(nodes.iter().map(|node| (*node, (node + 1) % count)));
+        world.run_for(5 * SECOND);
+        world.mend();
+        outage(&mut world, &nodes, SECOND * 8 / 10);
+        assert_eq!(failures(&world), [], "after loss, {count} members, seed {seed}");
+    }
+}
+
+/// Loss that sets in at once meets nodes that have seen none, and take a failed connection for a silent host.
+#[test]
+fn the_onset_of_loss_is_no_failure() {
+    for (count, loss) in [(3, 0.25), (3, 0.5), (5, 0.5), (10, 0.5)] {
+        let fails = |seed: &u64| {
+            let (mut world, _) = settled(*seed, count);
+            world.network.loss = loss;
+            world.run_for(5 * SECOND);
+            !failures(&world).is_empty()
+        };
+        let failing: Vec<_> = (0..100).filter(fails).collect();
+        assert!(failing.is_empty(), "{count} members, {loss} lost: seeds {failing:?}");
     }
 }
 

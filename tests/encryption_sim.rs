@@ -180,8 +180,7 @@ fn replay(seed: u64, restarted: bool) {
         world.start(0);
         world.crash(1);
         world.start(1);
-        // Both have forgotten the third, which compares states with one of them every 20 s.
-        assert!(world.run_until(40 * SECOND, |world| world.all_agree(&nodes[..3])).is_some());
+        assert!(world.run_until(10 * SECOND, |world| world.all_agree(&nodes[..3])).is_some());
     }
     let before: Vec<_> = (0..3).map(|node| world.gossip(node).membership().index).collect();
     assert_eq!(world.play(&tape), 0, "old requests were answered");

@@ -172,3 +172,17 @@ fn a_suspect_that_was_never_told_is_told_when_it_is_heard() {
         untold_suspect(seed);
     }
 }
+
+/// Its pings are for their former lives, and a node that hears nobody judges nobody: only its next comparison used to end that.
+#[test]
+fn a_node_finds_the_others_again_that_have_restarted_and_forgotten_it() {
+    for seed in 0..20 {
+        let (mut world, nodes) = cluster(seed, 3);
+        world.run_for(60 * SECOND);
+        for node in [0, 1] {
+            world.crash(node);
+            world.start(node);
+        }
+        assert!(world.run_until(6 * SECOND, |world| world.all_agree(&nodes)).is_some(), "seed {seed}");
+    }
+}

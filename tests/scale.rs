@@ -17,13 +17,13 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Bytes that may be sent for each member that each node learns of; an entry of a state takes some 125.
 const MOST_BYTES: u64 = 720;
 
-/// Prints a time, in simulated seconds, and the cost so far: seconds of one processor, and the peak of memory.
-fn print_result(scenario: &str, count: usize, seed: u64, took: Duration) {
+/// Prints a time, in simulated seconds, and the cost so far: what each member has sent, seconds of one processor, and the peak of memory.
+fn print_result(scenario: &str, count: usize, seed: u64, took: Duration, world: &World) {
     let seconds = (took.as_secs_f64() * 1_000.0).round() / 1_000.0;
     let Cost { cpu_s, peak_mb } = cost();
     campaigns::print_result(&json!({
         "suite": "sim", "scenario": scenario, "n": count, "seed": seed, "seconds": seconds,
-        "cpu_s": cpu_s, "peak_mb": peak_mb,
+        "sent_kb": world.traffic.bytes / count as u64 / 1_000, "cpu_s": cpu_s, "peak_mb": peak_mb,
     }));
 }
 
@@ -60,7 +60,7 @@ fn join(count: usize, seed: u64) -> (World, Vec<Node>, Duration) {
         assert!(world.elapsed() - begin < 60 * SECOND, "{count} nodes, seed {seed}: not together");
     }
     let took = world.elapsed() - begin;
-    print_result("join", count, seed, took);
+    print_result("join", count, seed, took, &world);
     let each = world.traffic.bytes / (count * count) as u64;
     eprintln!("{each} bytes sent for each member that each has learnt of");
     // Before lives were signed, which takes 104 bytes of each record, two hundred clusters of a hundred took at most 541, larger
@@ -76,24 +76,35 @@ fn crash(world: &mut World, nodes: &[Node], seed: u64) -> Duration {
     world.crash(*gone);
     let known = world.run_until(60 * SECOND, |world| world.all_say(others, *gone, Failed));
     let known = known.unwrap_or_else(|| panic!("seed {seed}: not known after a minute"));
-    print_result("crash", nodes.len(), seed, known);
+    print_result("crash", nodes.len(), seed, known, world);
     known
 }
 
-/// Measures the time until no node has a rumour left to pass on, and asserts that none has one after 30 s: a thousand take 22.
-/// Clusters of more than two thousand are only watched until they are quiet: each further second of them takes long.
+/// Measures the time until no node has a rumour left to pass on, which is 10 s at most.
 fn wait_for_quiet(world: &mut World, nodes: &[Node], count: usize, seed: u64, after: &str) {
-    let (begin, mut quiet) = (world.elapsed(), None);
-    while world.elapsed() < begin + 30 * SECOND && (count <= 2_000 || quiet.is_none()) {
-        if quiet.is_none() && nodes.iter().all(|node| world.gossip(*node).backlog() == Backlog::default()) {
-            quiet = Some(world.elapsed() - begin);
-        }
+    let begin = world.elapsed();
+    while !is_quiet(world, nodes) {
+        assert!(world.elapsed() < begin + 10 * SECOND, "seed {seed}: rumours that do not end");
         world.run_for(SECOND / 4);
     }
-    let waiting = nodes.iter().find(|node| world.gossip(**node).backlog() != Backlog::default());
-    assert_eq!(waiting, None, "seed {seed}: rumours that never end");
-    let took = quiet.unwrap_or(30 * SECOND);
-    print_result(&format!("quiet after a {after}"), count, seed, took);
+    print_result(&format!("quiet after a {after}"), count, seed, world.elapsed() - begin, world);
+}
+
+fn is_quiet(world: &World, nodes: &[Node]) -> bool {
+    nodes.iter().all(|node| world.gossip(*node).backlog() == Backlog::default())
+}
+
+/// Lets a quiet cluster rest, asserts that it stays quiet, and prints what a member sends at the end: payloads, without the headers of
+/// the network. Clusters of more than two thousand rest for a short while only, since each second of them takes long.
+fn rest(world: &mut World, nodes: &[Node], count: usize, seed: u64, scenario: &str) {
+    world.run_for(if count <= 2_000 { 27 * SECOND } else { SECOND });
+    let (sent, lasts) = (world.traffic.bytes, 3 * SECOND);
+    world.run_for(lasts);
+    assert!(is_quiet(world, nodes), "seed {seed}: rumours that begin again");
+    let bytes_per_s = (world.traffic.bytes - sent) / nodes.len() as u64 / lasts.as_secs();
+    campaigns::print_result(&json!({
+        "suite": "sim", "scenario": scenario, "n": count, "seed": seed, "bytes_per_s": bytes_per_s,
+    }));
 }
 
 /// Joins and crashes clusters of `count` for many seeds, and waits until the rumours about both have ended.
@@ -102,9 +113,11 @@ fn join_and_lose_one(count: usize, seeds: u64, joins_within: Duration, knows_wit
         let (mut world, nodes, joined) = join(count, seed);
         assert!(joined <= joins_within, "seed {seed}: {count} joined after {joined:?}");
         wait_for_quiet(&mut world, &nodes, count, seed, "join");
+        rest(&mut world, &nodes, count, seed, "rest");
         let known = crash(&mut world, &nodes, seed);
         assert!(known <= knows_within, "seed {seed}: a crash among {count} known after {known:?}");
         wait_for_quiet(&mut world, &nodes[..count - 1], count, seed, "crash");
+        rest(&mut world, &nodes[..count - 1], count, seed, "rest after a crash");
         let failed = |change: &&Change| change.status == Failed && change.subject != count - 1;
         assert_eq!(
             world.history.changes.iter().find(failed),
@@ -143,7 +156,7 @@ fn enough_accusers_are_passed_on_and_no_more() {
 #[test]
 fn metadata_that_streams_have_brought_is_not_passed_on() {
     let (mut world, nodes, _) = join(300, 4);
-    world.run_for(10 * SECOND);
+    world.run_for(5 * SECOND);
     let waiting = nodes.iter().filter(|node| world.gossip(**node).backlog() != Backlog::default()).count();
     assert_eq!(waiting, 0, "nodes that have rumours to pass on after all know all");
 }
@@ -151,6 +164,12 @@ fn metadata_that_streams_have_brought_is_not_passed_on() {
 #[test]
 fn a_thousand_members_in_forty_clusters_join_and_lose_one_each() {
     join_and_lose_one(25, 40, 3 * SECOND, 3 * SECOND);
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn ten_join_and_lose_one_in_twenty_clusters() {
+    join_and_lose_one(10, 20, 3 * SECOND, 3 * SECOND);
 }
 
 #[test]

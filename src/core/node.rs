@@ -10,9 +10,24 @@ use crate::{choice::Choice, shown::is_plain};
 
 /// A node's identity: derived from the key that it makes on its first start and keeps in its state directory, so that it survives
 /// restarts and address changes. Never nil.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "Uuid", into = "Uuid")]
 pub struct NodeId(Uuid);
+
+/// The order of the bytes, found as that of one number: searches by id are much of the work in a large cluster.
+impl Ord for NodeId {
+    #[inline]
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        u128::from_be_bytes(*self.as_bytes()).cmp(&u128::from_be_bytes(*other.as_bytes()))
+    }
+}
+
+impl PartialOrd for NodeId {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 impl NodeId {
     /// Length on the wire, in bytes.

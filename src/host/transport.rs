@@ -28,8 +28,6 @@ use crate::{
     wire::{Gate, LONG_FRAME, MAX_FRAME, PacketId},
 };
 
-/// Time to make a connection: three round trips and a lost packet between continents.
-const CONNECT_WITHIN: Duration = Duration::from_millis(1_500);
 /// Time for a whole exchange; the state of 10,000 members is below 10 MB.
 const EXCHANGE_WITHIN: Duration = Duration::from_secs(10);
 /// Number of streams that others may have open at once; one more takes the place of the eldest that has said nothing yet. With those
@@ -225,9 +223,9 @@ async fn answer(
 /// Opens a stream, from `source` unless that is unspecified, writes the frame and reads the answer.
 pub async fn dial(dial: Dial, source: IpAddr, budgets: Budgets) -> Dialled {
     let exchange = async {
-        let connected = timeout(CONNECT_WITHIN, connect(dial.to, source)).await;
+        let connected = timeout(dial.connect_within, connect(dial.to, source)).await;
         let mut stream = connected
-            .map_err(|_| failed(format!("no connection within {CONNECT_WITHIN:?}")))?
+            .map_err(|_| NoAnswer::Unreached(dial.connect_within))?
             .inspect_err(|error| budgets.note_unsent(dial.to, error))
             .map_err(reason)?;
         stream.set_nodelay(true).map_err(reason)?;

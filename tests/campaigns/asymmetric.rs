@@ -1,7 +1,7 @@
 //! Rapid's campaign (Suresh et al., ATC 2018): a few members lose all that is sent to them, for 20 s of every 40, or
 //! most of what they send. The healthy ones should say so of those few alone, and not again and again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_agent::membership::MemberStatus::Failed;
 use serde_json::json;
@@ -28,16 +28,14 @@ struct Run {
 }
 
 fn verdicts(world: &World, faulty: &[Node], from: usize) -> Verdicts {
-    let by_healthy =
-        || world.history.changes[from..].iter().filter(|change| !faulty.contains(&change.observer));
-    let flips = |observer: Node, subject: Node| {
-        let seen = by_healthy().filter(|change| change.observer == observer && change.subject == subject);
-        seen.filter(|change| change.status == Failed).count().saturating_sub(1)
-    };
-    let observers: BTreeSet<_> = by_healthy().map(|change| change.observer).collect();
-    let most = observers.iter().flat_map(|observer| faulty.iter().map(|subject| flips(*observer, *subject)));
-    let failed = by_healthy().filter(|change| change.status == Failed).map(|change| change.subject).collect();
-    Verdicts { flips: most.max().unwrap_or(0), failed }
+    let by_healthy = world.history.changes[from..].iter().filter(|change| !faulty.contains(&change.observer));
+    let mut times = BTreeMap::<_, usize>::new();
+    for verdict in by_healthy.filter(|change| change.status == Failed) {
+        *times.entry((verdict.subject, verdict.observer)).or_default() += 1;
+    }
+    let of_faulty = times.iter().filter(|((subject, _), _)| faulty.contains(subject));
+    let flips = of_faulty.map(|(_, times)| times - 1).max().unwrap_or(0);
+    Verdicts { flips, failed: times.keys().map(|(subject, _)| *subject).collect() }
 }
 
 /// `faulty` of `count` members do not hear anything for 20 s of every 40.

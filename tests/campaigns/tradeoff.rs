@@ -8,7 +8,10 @@ use chronik_agent::{gossip::Timing, membership::MemberStatus::Failed};
 use serde_json::json;
 
 use super::{SECOND, print_result};
-use crate::sim::{Node, World};
+use crate::{
+    detection::outage,
+    sim::{Node, World},
+};
 
 const COUNT: usize = 10;
 
@@ -46,23 +49,28 @@ fn count_failures(world: &World) -> usize {
     world.history.failures().count()
 }
 
-/// The longest pause that is not taken for a failure in ten tries.
-fn longest_survived_pause(timing: Timing) -> Duration {
+/// Stops the process of a member for a while.
+fn pause(world: &mut World, _: &[Node], lasts: Duration) {
+    world.pause(3);
+    world.run_for(lasts);
+    world.resume(3);
+}
+
+/// The longest absence, in steps of 100 ms, that is not taken for a failure in ten tries.
+fn longest_survived(timing: Timing, absence: fn(&mut World, &[Node], Duration)) -> Duration {
     let mut longest = Duration::ZERO;
-    for step in 1..=40 {
-        let pause = Duration::from_millis(250 * step);
+    for step in 1..=100 {
+        let lasts = Duration::from_millis(100 * step);
         let fails = (0..10).any(|seed| {
-            let (mut world, _) = settled(timing, seed);
-            world.pause(3);
-            world.run_for(pause);
-            world.resume(3);
+            let (mut world, nodes) = settled(timing, seed);
+            absence(&mut world, &nodes, lasts);
             world.run_for(5 * SECOND);
             count_failures(&world) > 0
         });
         if fails {
             break;
         }
-        longest = pause;
+        longest = lasts;
     }
     longest
 }
@@ -83,6 +91,7 @@ fn print_point(suspicion: f64, period: f64) {
     let lan = Timing::LAN;
     let timing = Timing {
         suspicion: lan.suspicion.mul_f64(suspicion),
+        unreached: lan.unreached.mul_f64(suspicion),
         probe_period: lan.probe_period.mul_f64(period),
         probe_rtt: lan.probe_rtt.mul_f64(period),
         ..lan
@@ -95,7 +104,8 @@ fn print_point(suspicion: f64, period: f64) {
         "suspicion_ms": timing.suspicion.as_millis() as u64, "probe_ms": timing.probe_period.as_millis() as u64,
         "crash_s": crash.median_s, "crash_worst_s": crash.worst_s,
         "silent_s": silent.median_s, "silent_worst_s": silent.worst_s,
-        "pause_ms": longest_survived_pause(timing).as_millis() as u64,
+        "pause_ms": longest_survived(timing, pause).as_millis() as u64,
+        "outage_ms": longest_survived(timing, outage).as_millis() as u64,
         "false_25": quarter, "false_40": two_fifths, "false_50": half,
     }));
 }

@@ -16,8 +16,8 @@ use rand::RngExt as _;
 
 use super::{Node, World, log::Sent};
 
-/// Time that the shell waits for a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Time after which a lost packet of a handshake is sent again (RFC 6298).
+const HANDSHAKE_AGAIN: Duration = Duration::from_secs(1);
 /// Time after which the shell gives a stream up.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(3);
 /// First retransmission of a lost segment; it doubles.
@@ -231,21 +231,19 @@ impl World {
     }
 
     pub(super) fn open_stream(&mut self, from: Node, dial: Dial) {
-        let Dial { exchange, to, frame, .. } = dial;
+        let Dial { exchange, to, frame, connect_within, .. } = dial;
         let boot = self.hosts[from].boot;
         self.log_sent(Sent::Dial, from, to, &frame);
         self.record_request(from, to, &frame);
-        let failed = |error: &str| Happening::Reply {
-            to: from,
-            boot,
-            exchange,
-            answer: Err(NoAnswer::Failed(error.to_owned())),
-        };
+        let answer = Err(NoAnswer::Unreached(connect_within));
+        let unreached = Happening::Reply { to: from, boot, exchange, answer };
         let Some(to) = self.by_addr.get(&to).copied() else {
-            return self.push(self.now + CONNECT_TIMEOUT, failed("timed out"));
+            return self.push(self.now + connect_within, unreached);
         };
-        if self.network.is_cut_either_way(from, to) || self.network.count_and_lose() {
-            return self.push(self.now + CONNECT_TIMEOUT, failed("timed out"));
+        let shakes_hands = (1.0 - self.network.loss_from(from)) * (1.0 - self.network.loss_from(to));
+        let is_late = connect_within < HANDSHAKE_AGAIN && !self.rng.random_bool(shakes_hands);
+        if self.network.is_cut_either_way(from, to) || self.network.count_and_lose() || is_late {
+            return self.push(self.now + connect_within, unreached);
         }
         self.send_stream(from, to, Happening::Request { from, boot, exchange, to, frame });
     }

@@ -17,11 +17,11 @@ use super::{
 };
 use crate::node::NodeId;
 
-/// Number of rumours that may wait to be passed on; introductions beyond that are left to the comparisons. Each goes out a
-/// dozen to two dozen times, and the thirty datagrams a second of `lan` hold six with metadata: a queue of 128 lasts ten
-/// seconds. A join of fewer at once is told by rumour alone; of 10,000, each node would pass the others' introductions
-/// on for twenty minutes, and everybody would hear each of them two dozen times.
-const CROWDED: usize = 128;
+/// Numbers of rumours that may wait to be passed on; introductions beyond that are left to the comparisons. Each goes out a
+/// dozen to two dozen times, and each of the thirty datagrams a second of `lan` holds 33 updates or five items with signed metadata:
+/// either queue lasts three to five seconds in the largest cluster. Without a bound, each of 10,000 that join at once would pass the
+/// others' introductions on for half an hour.
+const CROWDED: Backlog = Backlog { updates: 128, items: 32 };
 /// Shortest wait between two questions for what is missing: a comparison takes two round trips, of a quarter of a second at worst.
 const SOONEST_ASKED_AGAIN: Duration = Duration::from_millis(250);
 /// Longest wait between them: as seldom as a join whose seeds do not answer.
@@ -37,8 +37,17 @@ pub(super) struct Comparing {
     /// Set while the rumour queue is full; new members are then announced by state comparison only.
     crowded: bool,
     missing: Missing,
-    /// A node that knows more than was asked of it.
-    knows_more: Option<SocketAddr>,
+    /// A node that knows more than was asked of it, and the hashes of that.
+    knows_more: Option<(SocketAddr, Vec<EntryHash>)>,
+}
+
+/// The rest of a difference that took more than one trade.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Rest {
+    /// These entries are asked for next.
+    Wanted(Vec<EntryHash>),
+    /// All were asked for. The other node may have learnt more meanwhile, which a new comparison shows.
+    Unknown,
 }
 
 /// Schedule of questions for what has not come: members' metadata, and proofs of lives of which others speak.
@@ -92,9 +101,10 @@ impl Comparing {
     /// The first comparison of a new chain, which comes soon: this node has joined, or a difference was found.
     pub(super) fn begin_chain(&mut self, timing: &Timing) -> Scheduled {
         self.chain = Chain(self.chain.0 + 1);
-        self.interval = timing.compare_period / 20;
+        // The first partner may lack the same entries, so that the second comes soon, too.
+        self.interval = timing.gossip_period * 5 / 2;
         // A round of rumours has gone by, and everybody has heard of most.
-        Scheduled { after: timing.gossip_period * 3 / 2, chain: self.chain }
+        Scheduled { after: timing.gossip_period, chain: self.chain }
     }
 
     /// True if ticks of `chain` count.
@@ -123,14 +133,24 @@ impl Comparing {
         self.ask_after(timing.gossip_period, out);
     }
 
-    /// Takes note of whether the node at `to` knows more than was asked of it.
-    pub(super) fn note_more(&mut self, to: SocketAddr, has_more: bool) {
-        self.knows_more = has_more.then_some(to);
+    /// Returns the first entries to ask the node at `to` for, and keeps the others for the next trades. A comparison before each
+    /// trade would cost three times the bytes of the entries themselves among 10,000 members.
+    pub(super) fn begin_trades(&mut self, to: SocketAddr, mut wanted: Vec<EntryHash>) -> Vec<EntryHash> {
+        let first = take_some(&mut wanted);
+        self.knows_more = (!wanted.is_empty()).then_some((to, wanted));
+        first
     }
 
-    /// True once if the node at `to`, which has answered, is to be asked for the rest.
-    pub(super) fn take_more(&mut self, to: SocketAddr) -> bool {
-        self.knows_more.take_if(|known| *known == to).is_some()
+    /// Takes the next question for the node at `to`, which has answered; `None` if there is none. After a trade that brought no news
+    /// the next would not either: two nodes may know the same members in other lives.
+    pub(super) fn take_rest(&mut self, to: SocketAddr, brought_news: bool) -> Option<Rest> {
+        let (_, mut wanted) = self.knows_more.take_if(|(known, _)| *known == to).filter(|_| brought_news)?;
+        if wanted.is_empty() {
+            return Some(Rest::Unknown);
+        }
+        let next = take_some(&mut wanted);
+        self.knows_more = Some((to, wanted));
+        Some(Rest::Wanted(next))
     }
 
     /// Picks a node to compare states with for the sake of what is missing, and asks again until all has come or the members
@@ -162,11 +182,10 @@ impl Comparing {
 
 /// Number of introductions that may still be passed on.
 pub(super) fn room_for_rumours(backlog: Backlog) -> usize {
-    CROWDED.saturating_sub(backlog.updates.max(backlog.items))
+    CROWDED.updates.saturating_sub(backlog.updates).min(CROWDED.items.saturating_sub(backlog.items))
 }
 
-/// Entries that another node lacks, and hashes of those that this node lacks, from the hashes that the other sent, sorted: of each as
-/// many as are looked at in one frame.
+/// Entries that another node lacks, and hashes of those that this node lacks, from the hashes that the other sent, sorted.
 ///
 /// Each node begins at its own place. If all took the same ones first, all would lack the same others, and would have to have them from
 /// the one or two who know them.
@@ -174,17 +193,30 @@ pub(super) fn difference(theirs: &[EntryHash], roster: &Roster, me: NodeId) -> D
     let mut ours: Vec<_> = roster.hashes().map(|(_, hash)| hash).collect();
     ours.sort_unstable();
     let lacking = roster.hashes().filter(|(_, hash)| theirs.binary_search(hash).is_err());
-    let lacking: Vec<_> = lacking.map(|(id, _)| id).collect();
+    let mut lacking = beginning_at(me, lacking.map(|(id, _)| id).collect());
     let wanted = theirs.iter().copied().filter(|hash| ours.binary_search(hash).is_err());
-    let wanted: Vec<_> = wanted.collect();
-    let has_more = wanted.len() > MAX_TOLD_AT_ONCE;
-    Difference { lacking: some(&lacking, me), wanted: some(&wanted, state::place_of(me)), has_more }
+    let wanted = beginning_at(state::place_of(me), wanted.collect());
+    Difference { lacking: take_some(&mut lacking).into_iter().collect(), wanted }
 }
 
-/// As many of these, which are sorted, as are looked at in one frame, from this place on.
-fn some<T: Ord + Copy>(all: &[T], from: T) -> BTreeSet<T> {
-    let (before, after) = all.split_at(all.partition_point(|one| *one < from));
-    after.iter().chain(before).take(MAX_TOLD_AT_ONCE).copied().collect()
+/// A sorted list from this place on, and round to it again.
+fn beginning_at<T: Ord>(place: T, mut sorted: Vec<T>) -> Vec<T> {
+    let first = sorted.partition_point(|one| *one < place);
+    sorted.rotate_left(first);
+    sorted
+}
+
+/// Takes as many from the front as are looked at in one frame.
+fn take_some<T>(all: &mut Vec<T>) -> Vec<T> {
+    all.drain(..all.len().min(MAX_TOLD_AT_ONCE)).collect()
+}
+
+/// The members whose entries have these hashes, which are sorted.
+pub(super) fn asked_for(wanted: &[EntryHash], roster: &Roster) -> BTreeSet<NodeId> {
+    let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else { return BTreeSet::new() };
+    // The hashes of one trade lie close together, which spares nearly all entries the search.
+    let near = roster.hashes().filter(|(_, hash)| hash.wrapping_sub(*first) <= last - first);
+    near.filter(|(_, hash)| wanted.binary_search(hash).is_ok()).map(|(id, _)| id).collect()
 }
 
 /// Difference between two states.
@@ -192,10 +224,8 @@ fn some<T: Ord + Copy>(all: &[T], from: T) -> BTreeSet<T> {
 pub(super) struct Difference {
     /// Members of which the other node lacks the entry, as many as are told at once.
     pub(super) lacking: BTreeSet<NodeId>,
-    /// Hashes of entries that this node lacks, as many as are asked for at once.
-    pub(super) wanted: BTreeSet<EntryHash>,
-    /// True if there are more.
-    pub(super) has_more: bool,
+    /// Hashes of all entries that this node lacks, in the order in which it asks for them.
+    pub(super) wanted: Vec<EntryHash>,
 }
 
 /// Answers another node's comparison of digests.
@@ -241,13 +271,28 @@ mod tests {
         let theirs: Vec<EntryHash> = (0..2_000).map(|number| number << 53).collect();
         let wanted = |first: u8| {
             let me = [first; NodeId::LEN].try_into().unwrap();
-            let Difference { wanted, has_more, .. } = difference(&theirs, view.facts().roster, me);
-            assert!(has_more && wanted.len() == MAX_TOLD_AT_ONCE);
-            wanted
+            let mut wanted = difference(&theirs, view.facts().roster, me).wanted;
+            assert_eq!(wanted.len(), theirs.len());
+            BTreeSet::from_iter(take_some(&mut wanted))
         };
         assert!(wanted(1).is_disjoint(&wanted(100)));
         // Round to the first ones again.
         assert!(wanted(255).contains(&0));
+    }
+
+    #[test]
+    fn a_large_difference_is_traded_part_by_part_while_that_brings_news_and_then_compared_anew() {
+        let mut comparing = Comparing::new(&Timing::LAN);
+        let [to, other] = [2, 3].map(|host| SocketAddr::from(([10, 0, 0, host], 7946)));
+        let all: Vec<EntryHash> = (0..).take(MAX_TOLD_AT_ONCE + 5).collect();
+        let (first, second) = all.split_at(MAX_TOLD_AT_ONCE);
+        assert_eq!(comparing.begin_trades(to, all.clone()), first);
+        let rests = [other, to, to, to].map(|from| comparing.take_rest(from, true));
+        assert_eq!(rests, [None, Some(Rest::Wanted(second.into())), Some(Rest::Unknown), None]);
+        comparing.begin_trades(to, all.clone());
+        assert_eq!([false, true].map(|news| comparing.take_rest(to, news)), [None, None]);
+        comparing.begin_trades(to, first.into());
+        assert_eq!(comparing.take_rest(to, true), None, "one trade was enough");
     }
 
     #[test]
@@ -258,8 +303,11 @@ mod tests {
         assert_eq!(former.after, timing.compare_period);
         let first = comparing.begin_chain(&timing);
         assert!(comparing.is_current(first.chain) && !comparing.is_current(former.chain));
-        let waits: Vec<_> = (0..7).map(|_| comparing.next(&timing).after.as_secs()).collect();
-        assert_eq!((first.after, waits), (Duration::from_millis(150), vec![1, 2, 4, 8, 16, 20, 20]));
+        let waits: Vec<_> = (0..9).map(|_| comparing.next(&timing).after.as_millis()).collect();
+        assert_eq!(
+            (first.after, waits),
+            (Duration::from_millis(100), vec![250, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000])
+        );
     }
 
     #[test]
@@ -270,6 +318,7 @@ mod tests {
             comparing.note_backlog(Backlog { updates: 0, items }, &mut out);
             out.len()
         };
-        assert_eq!([CROWDED - 1, CROWDED, CROWDED + 9, 5, CROWDED].map(&mut begins), [0, 1, 0, 0, 1]);
+        let full = CROWDED.items;
+        assert_eq!([full - 1, full, full + 9, 5, full].map(&mut begins), [0, 1, 0, 0, 1]);
     }
 }

@@ -11,7 +11,7 @@ use super::{
     action::{Action, Draft, Purpose, Question, Telling},
     clock::{Lateness, Tick, Wait},
     codec::restore,
-    comparing::{self, Scheduled, room_for_rumours},
+    comparing::{self, Rest, Scheduled, room_for_rumours},
     detector::{Transport, turns::turn},
     engine::Stage,
     facts::facts,
@@ -26,9 +26,12 @@ use super::{
     peer::Peer,
     roster::Life,
     rumours::{Evidence, Rumour},
-    state::{self, Enclosed, Reply, Request, SILENT, SharedState},
+    state::{self, Enclosed, EntryHash, Reply, Request, SILENT, SharedState},
 };
-use crate::wire::{Freshness, Kind, MAX_DATAGRAM, Opened, Origin, WireError};
+use crate::{
+    node::NodeId,
+    wire::{Freshness, Kind, MAX_DATAGRAM, Opened, Origin, WireError},
+};
 
 /// Upper bound on a message about the founding. The words of operators are the most of the longest: 1,024 of 250 bytes each.
 const MAX_FOUNDING: usize = 1 << 20;
@@ -229,13 +232,11 @@ impl Gossip {
 
     /// Gives the entries that another node wants, and takes over those that it offers. A node that is called failed here
     /// gets everything, for two sides of a partition have met, and which of them gives way depends on all that each knows.
-    fn trade(&mut self, offered: SharedState, wanted: &[state::EntryHash], now: Instant) -> SharedState {
+    fn trade(&mut self, offered: SharedState, wanted: &[EntryHash], now: Instant) -> SharedState {
         if self.parts.roster.state(&offered.sender).is_over() {
             return self.parts.shared_state();
         }
-        let hashes = self.parts.roster.hashes().filter(|(_, hash)| wanted.binary_search(hash).is_ok());
-        let ids: BTreeSet<_> = hashes.map(|(id, _)| id).collect();
-        let given = self.parts.state_of(|id| ids.contains(id));
+        let given = self.parts.state_of(&comparing::asked_for(wanted, &self.parts.roster));
         self.parts.take_state(offered, Telling::Aloud, now);
         self.parts.pump(now);
         given
@@ -259,7 +260,6 @@ impl Gossip {
         if let Err(error) = &outcome {
             tracing::debug!(%to, %error, ?purpose, "no contact");
         }
-        let evidence = if ended.refused { Evidence::Refused } else { Evidence::Silent };
         let facts = facts!(self.parts, now);
         match purpose {
             Purpose::Round => {
@@ -267,14 +267,10 @@ impl Gossip {
                 self.parts.joining.note_ended(end);
             }
             Purpose::Asked(join) => self.parts.joining.end_asked(join, to, outcome, &mut out),
-            Purpose::Ping(target) if ended.refused => {
-                self.parts.detector.note_refused_ping(target, to, &facts, &mut out);
+            Purpose::Ping(_) | Purpose::Check(_) => {
+                self.parts.detector.end_stream(purpose, ended.failure.as_ref(), &facts, &mut out);
             }
-            Purpose::Check(accused) => {
-                self.parts.detector.end_check_stream(&accused, evidence, &facts, &mut out);
-            }
-            Purpose::Ping(_)
-            | Purpose::Exchange
+            Purpose::Exchange
             | Purpose::Trade
             | Purpose::Compare
             | Purpose::Founding
@@ -298,11 +294,18 @@ impl Gossip {
             Reply::Silent => Err(SILENT.to_owned()),
             Reply::Keys(_) | Reply::Proof(_) => Err(WireError::Foreign.to_string()),
             Reply::Swim(Enclosed(datagrams)) => {
+                // An agent runs there, though this node hears nobody: the others have restarted and forgotten it.
+                if datagrams.is_empty() && facts!(self.parts, now).long_silence().is_some() {
+                    self.carry_out([Action::exchange(to)], now);
+                }
                 datagrams.iter().for_each(|datagram| self.take_enclosed(datagram, now));
                 Ok(())
             }
             Reply::Differ(theirs) => {
-                self.offer(to, &state::get_hashes(&theirs), now);
+                let me = self.parts.engine.me().id;
+                let found = comparing::difference(&state::get_hashes(&theirs), &self.parts.roster, me);
+                let wanted = self.parts.comparing.begin_trades(to, found.wanted);
+                self.offer(to, &found.lacking, wanted, now);
                 Ok(())
             }
             Reply::State(state) => {
@@ -338,10 +341,11 @@ impl Gossip {
         match told {
             Told::Peer => {
                 self.parts.joining.mark_answered(to, now);
-                // After a trade that brought nothing the next would not either: two nodes may know the same members in other lives.
-                let trades_on = self.parts.comparing.take_more(to) && self.parts.roster.digest() != before;
-                if is_partial || trades_on {
-                    self.carry_out([Action::compare(to)], now);
+                let brought_news = self.parts.roster.digest() != before;
+                match self.parts.comparing.take_rest(to, brought_news) {
+                    Some(Rest::Wanted(wanted)) => self.offer(to, &BTreeSet::new(), wanted, now),
+                    None if !is_partial => {}
+                    Some(Rest::Unknown) | None => self.carry_out([Action::compare(to)], now),
                 }
                 if joins {
                     self.carry_out([Action::Gossip, Action::CompareSoon], now);
@@ -358,13 +362,9 @@ impl Gossip {
         }
     }
 
-    /// Offers the entries that the other node lacks, and asks for those that this one lacks: a comparison has found a
-    /// difference.
-    fn offer(&mut self, to: SocketAddr, theirs: &[state::EntryHash], now: Instant) {
-        let difference = comparing::difference(theirs, &self.parts.roster, self.parts.engine.me().id);
-        self.parts.comparing.note_more(to, difference.has_more);
-        let offer = self.parts.state_of(|id| difference.lacking.contains(id)).encode();
-        let wanted = state::put_hashes(difference.wanted.into_iter());
+    /// Offers the entries that the other node lacks, and asks for those that this one lacks.
+    fn offer(&mut self, to: SocketAddr, lacking: &BTreeSet<NodeId>, wanted: Vec<EntryHash>, now: Instant) {
+        let (offer, wanted) = (self.parts.state_of(lacking).encode(), state::put_hashes(wanted.into_iter()));
         let question = Question::Ready(Request::Trade(offer, wanted));
         self.carry_out([Action::Ask { to, question, purpose: Purpose::Trade }, Action::CompareSoon], now);
     }

@@ -16,7 +16,6 @@ pub(super) mod turns;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
     time::{Duration, Instant},
 };
 
@@ -39,6 +38,7 @@ use super::{
     clock::{Tick, Wait},
     engine::Sent,
     facts::Facts,
+    output::NoAnswer,
     peer::Peer,
     roster::{Change, Life, Roster},
     rumours::{Accusation, Evidence, Rumour},
@@ -150,7 +150,10 @@ impl Detector {
 
     fn verdict_at(&self, case: &Case, facts: &Facts<'_>) -> Instant {
         let patience = self.trouble.patience(case.accused.id, facts.now);
-        let waits = Waits { confirmed: facts.timing.suspicion * patience, gone: facts.timing.gone_after() };
+        let confirmed = facts.timing.suspicion * patience;
+        // A connection that fails says little where packets get lost, or of a member that has come back before.
+        let unreached = if patience > 1 || self.sees_loss() { confirmed } else { facts.timing.unreached };
+        let waits = Waits { confirmed, unreached, gone: facts.timing.gone_after() };
         case.verdict_at(&self.confirmers(case), waits, facts.size().saturating_sub(2))
     }
 
@@ -213,7 +216,7 @@ impl Detector {
 
     /// Gives all accused their time once more, since they could not refute to a process that was paused.
     pub(super) fn begin_all_again(&mut self, now: Instant) {
-        self.cases.values_mut().for_each(|case| case.since = now);
+        self.cases.values_mut().for_each(|case| (case.since, case.is_unreached) = (now, false));
     }
 
     /// Looks at a member that another node suspects, by datagram and by stream.
@@ -264,32 +267,35 @@ impl Detector {
         out.extend(askers.into_iter().map(|asker| Action::Send(asker, Draft::item(item.clone()))));
     }
 
-    /// Takes note that the stream of a look at a member has ended.
-    pub(super) fn end_check_stream(
+    /// Takes note that the stream of a ping or of a look has ended, with an answer or by this failure.
+    pub(super) fn end_stream(
         &mut self,
-        accused: &Peer,
-        evidence: Evidence,
+        purpose: Purpose,
+        failure: Option<&NoAnswer>,
         facts: &Facts<'_>,
         out: &mut Vec<Action>,
     ) {
-        let heard = facts.roster.heard(&accused.id);
-        let since = self.checks.since(&accused.id);
-        let answered = heard.zip(since).is_some_and(|(heard, since)| heard.at >= since);
-        if evidence == Evidence::Refused || answered {
-            self.end_check(&accused.id, evidence, facts, out);
+        match (purpose, failure) {
+            (Purpose::Ping(accused) | Purpose::Check(accused), Some(NoAnswer::Unreached(_))) => {
+                if let Some(case) = self.cases.get_mut(&accused.id).filter(|case| case.accused == accused) {
+                    case.is_unreached = true;
+                    self.plan_verdict(&accused.id, facts, out);
+                }
+            }
+            (Purpose::Ping(target), Some(NoAnswer::Refused)) => self.note_refused_ping(target, facts, out),
+            (Purpose::Check(accused), Some(NoAnswer::Refused)) => {
+                self.end_check(&accused.id, Evidence::Refused, facts, out);
+            }
+            (Purpose::Check(accused), _) if self.checks.is_answered(&accused.id, facts.roster) => {
+                self.end_check(&accused.id, Evidence::Silent, facts, out);
+            }
+            _ => {}
         }
     }
 
     /// Takes note that a host has refused the stream of a ping: its process is gone.
-    pub(super) fn note_refused_ping(
-        &self,
-        target: Peer,
-        from: SocketAddr,
-        facts: &Facts<'_>,
-        out: &mut Vec<Action>,
-    ) {
-        if target.addr() == from
-            && let Some((_, sent)) = self.probes.open().filter(|(open, _)| *open == target)
+    fn note_refused_ping(&self, target: Peer, facts: &Facts<'_>, out: &mut Vec<Action>) {
+        if let Some((_, sent)) = self.probes.open().filter(|(open, _)| *open == target)
             && !self.speech.has_spoken(&target, sent, facts)
             && let Some(known) = facts.roster.active_state(&target)
         {
@@ -417,22 +423,7 @@ impl Detector {
     /// Time after which a timer of the engine runs that it wants after `wait`: a node that is not well, or whose network
     /// is slow, takes longer.
     pub(super) fn pace(&self, timer: &Timer<Peer>, wait: Duration, timing: &Timing) -> Wait {
-        match timer {
-            Timer::SendIndirectProbe { .. } => {
-                Wait::Exactly(self.health.stretch(self.probes.wait_to_ask_otherwise(timing)))
-            }
-            Timer::ProbeRandomMember(_) if !wait.is_zero() => {
-                // The indirect stage takes two more waits.
-                let period = timing.probe_period.max(self.probes.wait(timing) * 3);
-                Wait::About(self.health.stretch(period))
-            }
-            Timer::PeriodicGossip(_) => Wait::About(wait),
-            Timer::ProbeRandomMember(_)
-            | Timer::ChangeSuspectToDown { .. }
-            | Timer::PeriodicAnnounce(_)
-            | Timer::PeriodicAnnounceDown(_)
-            | Timer::RemoveDown(_) => Wait::Exactly(wait),
-        }
+        self.probes.pace(timer, wait, self.health, timing)
     }
 
     /// Takes note of a change of a member. Returns until when it counts as degraded, if that may be longer than before.
@@ -448,6 +439,11 @@ impl Detector {
     /// True if a member comes and goes.
     pub(super) fn is_degraded(&self, id: NodeId, now: Instant) -> bool {
         self.trouble.degraded_until(id, now).is_some() || self.speech.is_unreachable(&id)
+    }
+
+    /// True if datagrams to members that live were lost of late.
+    pub(super) fn sees_loss(&self) -> bool {
+        self.probes.sees_loss()
     }
 
     /// The way to a member.

@@ -9,6 +9,8 @@ use std::{
 
 use super::{action::Purpose, output::ExchangeId};
 
+/// Time to make a connection: three round trips and a lost packet between continents.
+pub(super) const CONNECT_WITHIN: Duration = Duration::from_millis(1_500);
 /// Upper bound on streams under way: a round trip between continents takes 0.3 s, so that this is 200 a second where hosts
 /// answer, and 40 where none does.
 const MAX_IN_FLIGHT: usize = 64;

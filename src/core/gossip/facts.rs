@@ -1,6 +1,6 @@
 //! Facts that a part may look at beside its own state.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::{engine::Engine, horizon::Horizon, peer::Peer, roster::Roster, timing::Timing};
 
@@ -31,6 +31,11 @@ impl Facts<'_> {
     /// Number of active nodes beside this one.
     pub(super) fn others(&self) -> usize {
         self.size() - 1
+    }
+
+    /// Time for which this node has heard nobody at all, if that is long.
+    pub(super) fn long_silence(&self) -> Option<Duration> {
+        self.roster.silence(self.now).filter(|silence| *silence > self.timing.deaf_after())
     }
 }
 

@@ -409,7 +409,7 @@ impl Victim {
             return Ok(());
         }
         let exchange = self.dials.swap_remove(u.choose_index(self.dials.len())?);
-        let payload = match u.int_in_range(0..=10_u8)? {
+        let payload = match u.int_in_range(0..=11_u8)? {
             0..=2 => frame::write(&Reply::State(state(u)?.encode())),
             3 => frame::write(u.choose(&[Reply::Same, Reply::Silent, Reply::Taken])?),
             4 => {
@@ -523,6 +523,7 @@ fn no_answer(failure: u8) -> NoAnswer {
     match failure {
         8 => NoAnswer::Refused,
         9 => NoAnswer::Closed,
+        10 => NoAnswer::Unreached(Timing::LAN.unreached),
         _ => NoAnswer::Failed("no route".to_owned()),
     }
 }
@@ -538,7 +539,10 @@ mod tests {
     /// A failure that no number stands for is never fuzzed, which happened to refusals.
     #[test]
     fn every_failure_of_a_dial_is_drawn() {
-        let drawn = [8, 9, 10].map(no_answer);
-        assert!(matches!(drawn, [NoAnswer::Refused, NoAnswer::Closed, NoAnswer::Failed(_)]));
+        let drawn = [8, 9, 10, 11].map(no_answer);
+        assert!(matches!(
+            drawn,
+            [NoAnswer::Refused, NoAnswer::Closed, NoAnswer::Unreached(_), NoAnswer::Failed(_)]
+        ));
     }
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::{
     action::Purpose,
     codec::shorten,
-    dials::{DialUse, Dials, Waiting},
+    dials::{CONNECT_WITHIN, DialUse, Dials, Waiting},
     echoes::Echoes,
     frame,
     output::{Dial, ExchangeId, NoAnswer, Transmit},
@@ -145,8 +145,8 @@ pub(super) struct Ended<'a> {
     pub(super) purpose: Purpose,
     /// Answer of the other, or the reason for which there is none.
     pub(super) answer: Result<Opened<'a>, String>,
-    /// True if the host answers that no process listens there.
-    pub(super) refused: bool,
+    /// Failure of the stream itself, which tells of the other's host.
+    pub(super) failure: Option<NoAnswer>,
 }
 
 impl Link {
@@ -240,19 +240,18 @@ impl Link {
     ) -> Option<Ended<'a>> {
         let Exchange { to, purpose, stamp, again, .. } = self.exchanges.remove(&exchange)?;
         self.dials.end(exchange);
-        let refused = reply == Err(NoAnswer::Refused);
-        let closed = reply == Err(NoAnswer::Closed);
+        let failure = reply.as_ref().err().cloned();
         let answer = self.open_reply(to, stamp, reply, now);
         let unanswered = match &answer {
             Ok(opened) if opened.kind == Kind::Challenge => Unanswered::Challenged,
-            _ if closed => Unanswered::Closed,
+            _ if failure == Some(NoAnswer::Closed) => Unanswered::Closed,
             Ok(_) | Err(_) => Unanswered::Otherwise,
         };
         if let Some(next) = again.and_then(|again| again.next(unanswered)) {
             self.ask_again(to, purpose, next);
             return None;
         }
-        Some(Ended { to, purpose, answer, refused })
+        Some(Ended { to, purpose, answer, failure })
     }
 
     /// Opens an answer. One that opens was sent after the request it answers.
@@ -265,7 +264,9 @@ impl Link {
     ) -> Result<Opened<'a>, String> {
         let frame = reply.map_err(|error| match error {
             NoAnswer::Closed if self.wire.keyring().is_some() => WRONG_KEY.to_owned(),
-            NoAnswer::Closed | NoAnswer::Refused | NoAnswer::Failed(_) => error.to_string(),
+            NoAnswer::Closed | NoAnswer::Refused | NoAnswer::Unreached(_) | NoAnswer::Failed(_) => {
+                error.to_string()
+            }
         })?;
         let opened = self.wire.open_whole(frame, request).inspect_err(|error| self.refuse(to, error, now));
         let opened = opened.map_err(|error| error.to_string())?;
@@ -408,7 +409,7 @@ impl Link {
         if let Some(opened) = self.exchanges.get_mut(&exchange) {
             (opened.stamp, opened.again) = (stamp, again);
         }
-        Dial { exchange, to, frame, stamp }
+        Dial { exchange, to, frame, stamp, connect_within: CONNECT_WITHIN }
     }
 
     /// The streams to open.
@@ -552,13 +553,14 @@ mod tests {
         assert!(link.end(first.exchange, Err(NoAnswer::Closed), now).is_none(), "there is another key");
         let second = poll_dial(&mut link).unwrap();
         let ended = link.end(second.exchange, Err(NoAnswer::Closed), now).unwrap();
-        assert_eq!((ended.to, ended.purpose, ended.refused), (to, Purpose::Compare, false));
+        assert_eq!((ended.to, ended.purpose, ended.failure), (to, Purpose::Compare, Some(NoAnswer::Closed)));
         assert_eq!(ended.answer.unwrap_err(), WRONG_KEY);
         assert!(!link.is_comparing() && poll_dial(&mut link).is_none());
         link.ask(to, Purpose::Compare, Content::Payload(frame::write(&Request::Compare(7))));
         let refused = poll_dial(&mut link).unwrap();
         assert!(
-            link.end(refused.exchange, Err(NoAnswer::Refused), now).unwrap().refused,
+            link.end(refused.exchange, Err(NoAnswer::Refused), now).unwrap().failure
+                == Some(NoAnswer::Refused),
             "no key would help"
         );
     }

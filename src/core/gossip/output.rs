@@ -1,6 +1,6 @@
 //! Output of the gossip machine: datagrams to send, streams to open, and events that the caller has to know.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 
@@ -33,6 +33,8 @@ pub struct Dial {
     pub frame: Bytes,
     /// Its identity, if there are keys: a long answer is read only if it begins as an answer to this.
     pub stamp: Option<PacketId>,
+    /// Time that the host has to take the connection; the answer is [`NoAnswer::Unreached`] after it.
+    pub connect_within: Duration,
 }
 
 /// Reason for which a dial brought no answer.
@@ -41,6 +43,9 @@ pub enum NoAnswer {
     /// The host answers that no process listens there.
     #[error("connection refused: nothing listens there")]
     Refused,
+    /// The host has neither taken nor refused the connection within this time.
+    #[error("no connection within {0:?}")]
+    Unreached(Duration),
     /// The other end hung up.
     #[error(
         "it closed the connection without an answer: is a chronik-agent there, and does it want a key \

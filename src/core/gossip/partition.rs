@@ -16,7 +16,7 @@ use super::{
     clock::{Tick, Wait},
     facts::Facts,
     peer::Peer,
-    roster::Roster,
+    roster::{Heard, Life, Roster},
     rumours::Rumour,
     state::{Majority, SharedState, Standing},
 };
@@ -26,6 +26,9 @@ use crate::{membership::MemberStatus, node::NodeId};
 const SETTLES_WITHIN: Duration = Duration::from_secs(30);
 /// Number of nodes on the other side up to which everybody who gives way turns to the same one of them.
 const FEW: usize = 32;
+/// Upper bound on the recent contacts that count for a node's standing. Probes and gossip bring fewer; the seed of thousands has heard
+/// them all, and would count them for each of its answers.
+const MOST_HEARD: usize = 128;
 
 /// This node's side of a cluster that may be parted.
 #[derive(Debug, Default)]
@@ -119,11 +122,13 @@ impl Partition {
     /// has not heard for long: in the smaller side the verdicts fall one after the other, and until the last has fallen it
     /// would seem as large as the other. A node that hears nobody at all is sure of itself alone.
     pub(super) fn standing(&self, me: &Peer, roster: &Roster, window: Duration, now: Instant) -> Standing {
-        let heard: Vec<_> =
-            roster.heard_within(window, now).filter(|id| *id != me.id).chain([me.id]).collect();
+        let is_recent = |heard: &Heard| {
+            heard.at + window >= now && matches!(roster.state(&heard.life), Life::Alive { .. })
+        };
+        let is_heard = |id: &NodeId| *id == me.id || roster.heard(id).as_ref().is_some_and(is_recent);
         let is_alive = |id: &NodeId| *id == me.id || roster.status(id) == Some(MemberStatus::Alive);
         let is_majority = |there: usize| there > 0 && there >= self.required;
-        let certain = self.voters.iter().filter(|voter| heard.contains(voter)).count();
+        let certain = self.voters.iter().filter(|voter| is_heard(voter)).count();
         let perhaps = self.voters.iter().filter(|voter| is_alive(voter)).count();
         let majority = match (is_majority(certain), is_majority(perhaps)) {
             // It was cut off when it judged, and knows nothing of the others.
@@ -133,7 +138,8 @@ impl Partition {
             (false, false) => Majority::No,
         };
         // Nor does it speak for those that it has heard of since: they are of the other side.
-        let heard = if self.judged_alone { 1 } else { heard.len() };
+        let others = roster.contacts().filter(|heard| heard.life.id != me.id && is_recent(heard));
+        let heard = if self.judged_alone { 1 } else { 1 + others.take(MOST_HEARD).count() };
         Standing { majority, heard: u32::try_from(heard).unwrap_or(u32::MAX) }
     }
 

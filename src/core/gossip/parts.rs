@@ -1,8 +1,10 @@
 //! The parts, and the one loop over them: it carries out actions and takes in what the engine produces. Nothing but
 //! this file and `course` calls two parts.
 
+mod sharing;
+
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -311,7 +313,11 @@ impl Parts {
             Content::Payload(payload) => payload,
             Content::Again(again) => return Some(self.link.open_again(&waiting, again)),
         };
-        Some(self.link.open_stream(&waiting, payload))
+        let mut dial = self.link.open_stream(&waiting, payload);
+        if matches!(waiting.purpose, Purpose::Ping(_) | Purpose::Check(_)) && !self.detector.sees_loss() {
+            dial.connect_within = dial.connect_within.min(self.timing.unreached);
+        }
+        Some(dial)
     }
 
     /// Takes note that a dial is left out.
@@ -461,25 +467,12 @@ impl Parts {
 
     /// Everything this node knows.
     pub(super) fn shared_state(&self) -> SharedState {
-        self.state_of(|_| true)
+        sharing::whole(&self.partition, &facts!(self, self.clock.latest()))
     }
 
-    pub(super) fn state_of(&self, is_told: impl Fn(&NodeId) -> bool) -> SharedState {
-        let (me, now) = (self.engine.me(), self.clock.latest());
-        let left = self.roster.left().filter(|goodbye| is_told(&goodbye.life().id));
-        let members = self.engine.states().filter(|member| is_told(&member.id().id));
-        let members: Vec<_> = members.cloned().collect();
-        let down = members.iter().filter(|member| member.state() == State::Down).map(Member::id);
-        let records = self.roster.records().filter(|(owner, _)| is_told(owner));
-        SharedState {
-            sender: me,
-            away: down.map(|life| (life.id, self.roster.away_for(life, now))).collect(),
-            members,
-            left: left.copied().collect(),
-            records: records.map(|(_, record)| Arc::clone(record)).collect(),
-            standing: self.partition.standing(&me, &self.roster, self.timing.deaf_after(), now),
-            is_partial: false,
-        }
+    /// The entries of these nodes.
+    pub(super) fn state_of(&self, ids: &BTreeSet<NodeId>) -> SharedState {
+        sharing::part(ids, &self.partition, &facts!(self, self.clock.latest()))
     }
 
     /// Reads a state, and the metadata in it that is newer than what this node has.

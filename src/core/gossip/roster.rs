@@ -394,10 +394,9 @@ impl Roster {
         active.map(|(id, entry)| entry.place.of(*id))
     }
 
-    /// Members that nobody suspects, and that were heard at most `window` ago.
-    pub(super) fn heard_within(&self, window: Duration, now: Instant) -> impl Iterator<Item = NodeId> {
-        let lately = self.heard.iter().filter(move |(_, heard)| heard.at + window >= now);
-        lately.filter(|(_, heard)| matches!(self.state(&heard.life), Life::Alive { .. })).map(|(id, _)| *id)
+    /// Last direct contact with each node.
+    pub(super) fn contacts(&self) -> impl Iterator<Item = Heard> {
+        self.heard.values().copied()
     }
 
     /// True if metadata is newer than the node's that is kept here; only this node writes its own.

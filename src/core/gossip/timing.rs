@@ -20,9 +20,12 @@ pub struct Timing {
     /// pauses that must not be taken for failures. In SWIM and memberlist it grows with the cluster, for a rumour has to reach the
     /// accused; here each accuser tells it directly, again and again, and has the answer.
     pub suspicion: Duration,
+    /// Length of a confirmed suspicion if the accused's host takes no connection for as long. The host of a process that stands
+    /// still does take it, so that this only has to outlast outages of the network and of whole machines.
+    pub unreached: Duration,
     /// Time between two rounds in which rumours are passed on, to three members each.
     pub gossip_period: Duration,
-    /// Time between two comparisons with a random member if all is well. Each takes ten packets of a stream.
+    /// Time between two comparisons with a random member if all is well, as in memberlist. Each takes ten packets of a stream.
     pub compare_period: Duration,
     /// Time between two dials of one failed member or unseen seed, by the cluster as a whole.
     pub heal_period: Duration,
@@ -40,17 +43,15 @@ pub struct Timing {
 pub const REAPED_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Timing {
-    /// One data centre: pauses below a second are no failures (300 + 800 ms), and everybody knows of a silent host in
-    /// 1.3 seconds. Measured with ten members (docs/performance.md, what a longer suspicion costs): half the
-    /// suspicion forgives half a second instead of a whole one, and saves 0.4 s, with silent hosts alone; twice of it
-    /// forgives 0.75 s more and costs 0.75 s. Half the period doubles the packets and saves 0.2 s, twice the period costs 0.4 s. Lost
-    /// packets, up to half of all, make no difference.
+    /// One data centre: a process may stand still for a second (300 + 800 ms), a whole host may be away for half of one (300 + 400
+    /// ms), and everybody knows of a silent host within a second. docs/performance/details.md has the cost of other values.
     pub const LAN: Self = Self {
         probe_period: Duration::from_millis(300),
         probe_rtt: Duration::from_millis(100),
         suspicion: Duration::from_millis(800),
+        unreached: Duration::from_millis(400),
         gossip_period: Duration::from_millis(100),
-        compare_period: Duration::from_secs(20),
+        compare_period: Duration::from_secs(30),
         heal_period: Duration::from_secs(1),
         join_backoff: Backoff::new(Duration::from_millis(500), Duration::from_secs(3)),
         widen_after: Duration::from_millis(50),
@@ -74,8 +75,9 @@ impl Timing {
         probe_period: Duration::from_secs(2),
         probe_rtt: Duration::from_millis(600),
         suspicion: Duration::from_secs(8),
+        // Routes between data centres take seconds to mend.
+        unreached: Duration::from_secs(8),
         gossip_period: Duration::from_millis(300),
-        compare_period: Duration::from_secs(30),
         heal_period: Duration::from_secs(5),
         join_backoff: Backoff::new(Duration::from_secs(1), Duration::from_secs(15)),
         widen_after: Duration::from_millis(300),

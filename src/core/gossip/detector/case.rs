@@ -32,6 +32,8 @@ pub(super) struct Case {
     /// Time at which the accused was last told.
     pub(super) warned: Instant,
     pub(super) evidence: Evidence,
+    /// Set if its host has taken no connection from this node, so that it is not the process alone that stands still.
+    pub(super) is_unreached: bool,
     put_off: u32,
     /// Set if it began with another node's verdict, which is not to be believed before it has run out.
     pub(super) doubted: bool,
@@ -44,6 +46,8 @@ pub(super) struct Case {
 pub(super) struct Waits {
     /// Wait of a confirmed suspicion.
     pub(super) confirmed: Duration,
+    /// Wait of a confirmed suspicion if the host is silent, too.
+    pub(super) unreached: Duration,
     /// Wait if hosts say that the process is gone.
     pub(super) gone: Duration,
 }
@@ -53,14 +57,24 @@ impl Case {
     pub(super) fn new(suspect: &Suspect, facts: &Facts<'_>) -> Self {
         let Suspect { accused, incarnation, evidence, source } = *suspect;
         let (since, doubted) = (facts.now, source == Source::Verdict);
-        let deaf = long_silence(facts).is_some();
-        Self { accused, incarnation, since, warned: since, evidence, put_off: 0, doubted, deaf }
+        let deaf = facts.long_silence().is_some();
+        Self {
+            accused,
+            incarnation,
+            since,
+            warned: since,
+            evidence,
+            is_unreached: false,
+            put_off: 0,
+            doubted,
+            deaf,
+        }
     }
 
     /// Gives the accused its time from now on.
     pub(super) fn begin(&mut self, facts: &Facts<'_>) {
-        (self.since, self.warned) = (facts.now, facts.now);
-        self.deaf = long_silence(facts).is_some();
+        (self.since, self.warned, self.is_unreached) = (facts.now, facts.now, false);
+        self.deaf = facts.long_silence().is_some();
     }
 
     /// Time at which the accused has had its time. `confirmers` is the evidence that others found, `others` the number of
@@ -79,8 +93,9 @@ impl Case {
             return waits.gone.min(waits.confirmed);
         }
         let (shortest, longest) = (waits.confirmed, waits.confirmed * UNCONFIRMED);
-        if needed == 0 || confirmations == needed {
-            return shortest;
+        if confirmations == needed {
+            // A node that nobody confirms cannot tell whose host is cut off.
+            return if self.is_unreached && needed > 0 { waits.unreached.min(shortest) } else { shortest };
         }
         let counted = |count: usize| f64::from(u32::try_from(count + 1).unwrap_or(u32::MAX)).ln();
         longest - (longest - shortest).mul_f64(counted(confirmations) / counted(needed))
@@ -88,7 +103,7 @@ impl Case {
 
     /// Time for which this node has heard nobody at all, if that is long and no host has refused it.
     pub(super) fn silence(&self, confirmers: &[Evidence], facts: &Facts<'_>) -> Option<Duration> {
-        long_silence(facts).filter(|_| !self.is_refused(confirmers))
+        facts.long_silence().filter(|_| !self.is_refused(confirmers))
     }
 
     fn is_refused(&self, confirmers: &[Evidence]) -> bool {
@@ -97,7 +112,7 @@ impl Case {
 
     /// True if this node is cut off and its verdict can wait: it hears nobody, though there are others beside the accused.
     pub(super) fn is_cut_off(&self, confirmers: &[Evidence], facts: &Facts<'_>) -> bool {
-        let may_wait = || match long_silence(facts) {
+        let may_wait = || match facts.long_silence() {
             Some(silence) => silence < CUT_OFF_JUDGES_AFTER,
             None => self.was_unheard(facts),
         };
@@ -128,15 +143,16 @@ impl Case {
     }
 }
 
-/// Time for which this node has heard nobody at all, if that is long.
-fn long_silence(facts: &Facts<'_>) -> Option<Duration> {
-    facts.roster.silence(facts.now).filter(|silence| *silence > facts.timing.deaf_after())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::gossip::fixture::{View, peer};
+
+    const WAITS: Waits = Waits {
+        confirmed: Duration::from_secs(1),
+        unreached: Duration::from_millis(500),
+        gone: Duration::from_millis(300),
+    };
 
     fn case(evidence: Evidence) -> Case {
         let suspect = Suspect { accused: peer(2), incarnation: 0, evidence, source: Source::Probe };
@@ -146,9 +162,8 @@ mod tests {
     #[test]
     fn confirmations_shorten_the_wait_and_two_refusals_end_it() {
         use Evidence::{Refused, Silent};
-        let waits = Waits { confirmed: Duration::from_secs(1), gone: Duration::from_millis(300) };
         let wait =
-            |evidence, confirmers: &[_], others| case(evidence).wait(confirmers, waits, others).as_secs_f64();
+            |evidence, confirmers: &[_], others| case(evidence).wait(confirmers, WAITS, others).as_secs_f64();
         assert_eq!(wait(Silent, &[], 8), 4.0);
         assert!((wait(Silent, &[Silent], 8) - 2.107).abs() < 0.001);
         assert_eq!(wait(Silent, &[Silent, Silent], 8), 1.0);
@@ -157,6 +172,19 @@ mod tests {
         assert_eq!(wait(Refused, &[], 8), 4.0, "one host's word is not enough");
         assert_eq!(wait(Refused, &[Refused], 8), 0.3);
         assert_eq!(wait(Refused, &[], 0), 0.3, "unless nobody else can look");
+    }
+
+    #[test]
+    fn a_silent_host_shortens_only_the_first_wait_of_a_suspicion_that_others_confirm() {
+        let mut case = Case { is_unreached: true, ..case(Evidence::Silent) };
+        let wait = |case: &Case, confirmers, others| {
+            case.wait(&vec![Evidence::Silent; confirmers], WAITS, others).as_millis()
+        };
+        let waits = [(2, 8), (1, 1), (1, 8), (0, 8), (0, 0)]
+            .map(|(confirmers, others)| wait(&case, confirmers, others));
+        assert_eq!(waits, [500, 500, 2_107, 4_000, 1_000]);
+        case.begin(&View::of([]).facts());
+        assert_eq!(wait(&case, 2, 8), 1_000);
     }
 
     #[test]

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use crate::{gossip::peer::Peer, node::NodeId};
+use crate::{
+    gossip::{peer::Peer, roster::Roster},
+    node::NodeId,
+};
 
 /// Upper bound on members looked at at the same time, and on the nodes that are told of one of them.
 const MAX_CHECKS: usize = 64;
@@ -38,9 +41,9 @@ impl Checks {
         may
     }
 
-    /// Time at which the look at a member began.
-    pub(super) fn since(&self, id: &NodeId) -> Option<Instant> {
-        self.running.get(id).map(|check| check.since)
+    /// True if a member was heard since the look at it began.
+    pub(super) fn is_answered(&self, id: &NodeId, roster: &Roster) -> bool {
+        roster.heard(id).zip(self.running.get(id)).is_some_and(|(heard, check)| heard.at >= check.since)
     }
 
     /// Ends the look at a member.

@@ -7,9 +7,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use foca::{Header, Message};
+use foca::{Header, Message, Timer};
 use rand::{rngs::StdRng, seq::IteratorRandom as _};
 
+use super::health::Health;
 use crate::{
     gossip::{
         action::{Action, Draft, Purpose, Question},
@@ -29,7 +30,7 @@ use crate::{
 const HELPERS: usize = 3;
 /// Number of round trips remembered; the greatest but one of them is their 99th percentile.
 const REMEMBERED_ROUND_TRIPS: usize = 128;
-/// Number of round trips below which they say nothing about a percentile.
+/// Number of round trips below which they say nothing about a percentile, or about loss.
 const ENOUGH: usize = 32;
 /// Delay of a process of which nothing is wrong: scheduling in virtual machines.
 const SLACK: Duration = Duration::from_millis(60);
@@ -77,6 +78,8 @@ pub(super) struct Probes {
     /// The 99th percentile of these.
     percentile: Duration,
     ways: BTreeMap<NodeId, Way>,
+    /// Number of probes that datagrams have yet to answer until the last loss is forgotten.
+    wary_for: usize,
     /// Probes of others that this node helped with and that were answered.
     relayed: BTreeSet<Relayed>,
 }
@@ -245,7 +248,8 @@ impl Probes {
     /// Ends the probe under way.
     pub(super) fn end(&mut self) -> Option<Outcome> {
         let probe = self.current.take()?;
-        if probe.answered.is_some() {
+        if let Some(reach) = probe.answered {
+            self.wary_for = if reach == Reach::Datagram { self.wary_for.saturating_sub(1) } else { ENOUGH };
             return Some(Outcome::Answered);
         }
         let silent = (probe.helpers > 0).then(|| probe.helpers.saturating_sub(probe.nacks));
@@ -262,10 +266,35 @@ impl Probes {
     }
 
     /// Time after which a member that has not answered is asked otherwise. That accuses nobody, and tells at once if its process is gone.
-    pub(super) fn wait_to_ask_otherwise(&self, timing: &Timing) -> Duration {
+    fn wait_to_ask_otherwise(&self, timing: &Timing) -> Duration {
         let usual =
             if self.recent.len() < ENOUGH { timing.probe_rtt / 3 } else { self.percentile * 2 + HASTE };
         usual.min(self.wait(timing))
+    }
+
+    /// The wait for a timer that the engine wants after `wait`, by the round trips and by this node's health.
+    pub(super) fn pace(&self, timer: &Timer<Peer>, wait: Duration, health: Health, timing: &Timing) -> Wait {
+        match timer {
+            Timer::SendIndirectProbe { .. } => {
+                Wait::Exactly(health.stretch(self.wait_to_ask_otherwise(timing)))
+            }
+            Timer::ProbeRandomMember(_) if !wait.is_zero() => {
+                // The indirect stage takes two more waits.
+                let period = timing.probe_period.max(self.wait(timing) * 3);
+                Wait::About(health.stretch(period))
+            }
+            Timer::PeriodicGossip(_) => Wait::About(wait),
+            Timer::ProbeRandomMember(_)
+            | Timer::ChangeSuspectToDown { .. }
+            | Timer::PeriodicAnnounce(_)
+            | Timer::PeriodicAnnounceDown(_)
+            | Timer::RemoveDown(_) => Wait::Exactly(wait),
+        }
+    }
+
+    /// True if one of the latest probes was answered, but not by a datagram.
+    pub(super) fn sees_loss(&self) -> bool {
+        self.wary_for > 0
     }
 
     /// The way to a member.

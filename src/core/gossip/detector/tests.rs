@@ -245,12 +245,12 @@ fn a_member_that_others_suspect_is_looked_at_both_ways_and_they_are_told_what_ca
     view.wait(Duration::from_millis(5));
     view.hear(2);
     let mut out = vec![];
-    detector.end_check_stream(&peer(2), Evidence::Silent, &view.facts(), &mut out);
+    detector.end_stream(Purpose::Check(peer(2)), None, &view.facts(), &mut out);
     let spoken = ["send 1 updates and 0 items to 10.0.0.3", "send 1 updates and 0 items to 10.0.0.4"];
     assert_eq!(told(&out), spoken, "it answers");
     check(&mut detector, &view, 3);
     let mut out = vec![];
-    detector.end_check_stream(&peer(2), Evidence::Refused, &view.facts(), &mut out);
+    detector.end_stream(Purpose::Check(peer(2)), Some(&NoAnswer::Refused), &view.facts(), &mut out);
     assert_eq!(told(&out), ["suspect, Check", "send 0 updates and 1 items to 10.0.0.3"]);
     view.apply(Member::new(peer(2), 1, State::Alive));
     let known = ["send 1 updates and 0 items to 10.0.0.3"];
