@@ -2,10 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
-use rand::{RngExt, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng, seq::SliceRandom as _};
 
 use super::{
     ballot::Ballot,
@@ -16,8 +16,12 @@ use crate::node::NodeId;
 
 /// Servers that are told something, or asked, in one turn: each message has a signature of its own.
 pub(super) const TOLD_AT_ONCE: usize = 64;
-/// Time until the next of them, where more wait.
-const TOLD_EVERY: Duration = Duration::from_millis(20);
+/// Nodes that are told or asked in one round because gossip says that they know something else. After any news it says so of nearly
+/// all, until their new digests have come round. If each told each, those messages would hold up the very gossip that ends them;
+/// four each spread news as a rumour spreads.
+const TOLD_A_ROUND: usize = 4;
+/// Rounds in which each of up to a thousand such nodes has its turn, so that those which differ for good keep no other waiting.
+const ROUNDS_FOR_ALL: usize = 16;
 
 /// Servers that could found, and the time since which nothing has changed about that.
 #[derive(Debug)]
@@ -49,6 +53,8 @@ pub(super) struct Pace {
     gather_until: Option<Instant>,
     /// Time at which a server was last told, or asked, about a cluster.
     told: BTreeMap<NodeId, Instant>,
+    /// End of the present round of telling, and the number of nodes that were told in it.
+    telling: Option<(Instant, usize)>,
     /// Number of the last question to a server for what it knows: nobody else can know it.
     questions: BTreeMap<NodeId, u64>,
     /// Earliest time at which something is due.
@@ -71,6 +77,7 @@ impl Pace {
             resend_at: None,
             gather_until: None,
             told: BTreeMap::new(),
+            telling: None,
             questions: BTreeMap::new(),
             wake: None,
         }
@@ -256,21 +263,33 @@ impl Pace {
         ids.iter().for_each(|id| _ = self.told.insert(*id, now));
     }
 
-    /// Those of these servers that are told of a cluster now, or asked for one: as many as a turn bears, first those that have waited
-    /// longest. Each has its next time two intervals later.
+    /// Those of these servers that are told of a cluster now, or asked for one: a few in each round of two intervals, first those that have
+    /// waited longest. Each has its next time a round later at the earliest.
     pub(super) fn next_told(&mut self, ids: impl Iterator<Item = NodeId>, now: Instant) -> Vec<NodeId> {
         let pause = 2 * self.timing.retry;
         let mut waiting: Vec<_> = ids.map(|id| (self.told.get(&id).copied(), id)).collect();
         waiting.sort_unstable();
         let is_due = |told: &Option<Instant>| told.is_none_or(|told| told + pause <= now);
         let due = waiting.iter().filter(|(told, _)| is_due(told)).count();
+        let (ends, so_far) = self.telling.filter(|(ends, _)| now < *ends).unwrap_or((now + pause, 0));
+        let most = waiting.len().div_ceil(ROUNDS_FOR_ALL).clamp(TOLD_A_ROUND, TOLD_AT_ONCE);
+        let count = due.min(most.saturating_sub(so_far));
         let next = match waiting.get(due) {
-            _ if due > TOLD_AT_ONCE => Some(now + TOLD_EVERY),
+            _ if count < due => Some(ends),
             Some((told, _)) => told.map(|told| told + pause),
             None => (due > 0).then_some(now + pause),
         };
         self.wake_at(next);
-        let told: Vec<_> = waiting.into_iter().take(due.min(TOLD_AT_ONCE)).map(|(_, id)| id).collect();
+        if count == 0 {
+            return Vec::new();
+        }
+        if count < due {
+            // The dice decide among equals, or all nodes would choose the same.
+            waiting.shuffle(&mut self.rng);
+            waiting.sort_by_key(|(told, _)| *told);
+        }
+        self.telling = Some((ends, so_far + count));
+        let told: Vec<_> = waiting.into_iter().take(count).map(|(_, id)| id).collect();
         self.note_told(&told, now);
         told
     }
@@ -376,23 +395,27 @@ mod tests {
         }
     }
 
-    /// Each message is signed for its receiver: a turn bears so many, and nobody is passed over for the others.
+    /// When each of sixty told all others at once, their bootstrap kept two processors busy for most of a minute.
     #[test]
-    fn of_many_each_is_told_in_its_turn() {
-        let (mut pace, now) = pace(0);
-        let all = || (0..150).map(id);
-        let mut told = Vec::new();
-        for (turn, count) in [TOLD_AT_ONCE, TOLD_AT_ONCE, 150 - 2 * TOLD_AT_ONCE, 0].into_iter().enumerate() {
-            let at = now + u32::try_from(turn).unwrap() * TOLD_EVERY;
-            pace.clear_wake();
-            let next = pace.next_told(all(), at);
-            assert_eq!(next.len(), count);
-            let again = if turn < 2 { at + TOLD_EVERY } else { now + 2 * TIMING.retry };
-            assert_eq!(pace.wake(), Some(again));
-            told.extend(next);
+    fn of_many_a_few_are_told_in_each_round_and_each_in_its_turn() {
+        let round = 2 * TIMING.retry;
+        for (many, few) in [(60, 4), (150, 10)] {
+            let (mut pace, mut now) = pace(0);
+            let all = || (0..many).map(id);
+            let mut told = Vec::new();
+            for _ in 0..many / few {
+                pace.clear_wake();
+                let next = pace.next_told(all(), now);
+                assert_eq!((next.len(), pace.wake()), (few, Some(now + round)));
+                now += round;
+                assert_eq!(pace.next_told(all(), now - MOMENT), []);
+                told.extend(next);
+            }
+            assert!(!told.is_sorted(), "all nodes would begin with the same");
+            told.sort_unstable();
+            assert!(told.into_iter().eq(all()));
         }
-        told.sort_unstable();
-        assert!(told.into_iter().eq(all()));
+        let (mut pace, now) = pace(0);
         for (asked, wake) in [(Some(200), Some(now + 2 * TIMING.retry)), (None, None)] {
             pace.clear_wake();
             pace.next_told(asked.into_iter().map(id), now);
