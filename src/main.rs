@@ -19,7 +19,8 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Wrong usage or configuration: EX_USAGE of sysexits.h. Clap's own 2 means something else here.
 const USAGE: u8 = 64;
 
-/// The heap, one for all threads.
+/// The heap, one for all threads. Profilers see only the system's.
+#[cfg(not(system_heap))]
 #[global_allocator]
 static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 
