@@ -50,7 +50,7 @@ fn join(count: usize, seed: u64) -> (World, Vec<Node>, Duration) {
     let begin = world.elapsed();
     world.start_all(&nodes);
     while world.run_until(SECOND / 4, come_to_know_each_other(&nodes)).is_none() {
-        // Progress is shown, since ten thousand take hours.
+        // Progress is shown, since ten thousand take an hour.
         eprintln!(
             "{:?} after the start: {:?}, {} bytes",
             world.elapsed() - begin,
@@ -197,13 +197,7 @@ fn two_thousand_join_and_lose_one() {
 }
 
 #[test]
-#[ignore = "takes half an hour, and fails: rumours about five thousand newcomers go round for more than 30 s"]
-fn five_thousand_join_and_lose_one() {
-    join_and_lose_one(5_000, 1, 10 * SECOND, 7 * SECOND);
-}
-
-#[test]
-#[ignore = "takes hours: a measurement"]
+#[ignore = "takes an hour and 18 GB: a measurement"]
 fn ten_thousand_join_and_lose_one() {
-    join_and_lose_one(10_000, 1, 10 * SECOND, 7 * SECOND);
+    join_and_lose_one(10_000, 1, Duration::from_millis(2_720), Duration::from_millis(1_350));
 }

@@ -16,12 +16,14 @@ import os
 import signal
 import sys
 
-from agents import ChronikAdapter
+from agents import BeforeAdapter, ChronikAdapter, EquippedAdapter
 from scenarios import Bench, log
 from serf import SerfAdapter
 
-ADAPTERS = {"chronik": ChronikAdapter, "serf": SerfAdapter}
-ALL = ["start", "join", "crash", "crash_host", "leave", "restart", "steady", "api", "partition", "pause", "loss"]
+ADAPTERS = {adapter.name: adapter for adapter in (ChronikAdapter, EquippedAdapter, BeforeAdapter, SerfAdapter)}
+ALL = ["start", "join", "crash", "crash_host", "leave", "restart", "steady", "api", "partition", "pause", "loss", "busy"]
+# The heap is measured of a program that is built for it.
+KNOWN = ALL + ["heap"]
 
 
 def ints(text):
@@ -33,18 +35,19 @@ def options():
                                 formatter_class=argparse.RawDescriptionHelpFormatter)
     p.add_argument("--agent", required=True, choices=sorted(ADAPTERS))
     p.add_argument("--bin", help="the agent's program; from the PATH otherwise")
-    p.add_argument("--scenarios", default=ALL, type=lambda s: s.split(","), help=",".join(ALL))
-    p.add_argument("--sizes", type=ints, default=[3, 10, 30, 60], help="members, for join")
+    p.add_argument("--commit", help="the commit that --bin was built of, for --agent before")
+    p.add_argument("--scenarios", default=ALL, type=lambda s: s.split(","), help=",".join(KNOWN))
+    p.add_argument("--sizes", type=ints, default=[3, 10, 60], help="members, for join")
     p.add_argument("--crash-sizes", type=ints, default=[10, 60], help="members, for crash and crash_host")
     p.add_argument("--steady-sizes", type=ints, default=[10, 60], help="members, for steady")
     p.add_argument("--api-size", type=int, default=60, help="members, for api")
-    p.add_argument("--reps", type=int, default=5, help="repetitions of crash, leave, restart")
-    p.add_argument("--reps-join", type=int, default=3)
+    p.add_argument("--reps", type=int, default=16, help="repetitions of crash, leave, restart")
+    p.add_argument("--reps-join", type=int, default=16)
     p.add_argument("--reps-pause", type=int, default=3)
     p.add_argument("--reps-start", type=int, default=15)
     p.add_argument("--settle", type=float, default=40, help="seconds before steady and api")
     p.add_argument("--settle-short", type=float, default=5, help="seconds before the failures")
-    p.add_argument("--steady-s", type=float, default=60, help="seconds of steady")
+    p.add_argument("--steady-s", type=float, default=60, help="seconds of steady and of busy")
     p.add_argument("--api-s", type=float, default=10, help="seconds of api, each way")
     p.add_argument("--loss-s", type=float, default=180, help="seconds of loss, each rate")
     p.add_argument("--partitions", default="3:30,3:90,10:30,10:90", help="members:seconds",
@@ -52,16 +55,16 @@ def options():
     p.add_argument("--phase", type=float, default=30, help="seconds of random wait before a partition, at most")
     p.add_argument("--pauses", type=lambda s: [float(x) for x in s.split(",")], default=[0.5, 1, 5, 20],
                    help="seconds")
-    p.add_argument("--losses", type=ints, default=[10, 25], help="per cent")
+    p.add_argument("--losses", type=ints, default=[10, 25, 40, 50], help="per cent")
     p.add_argument("--pause-tail", type=float, default=30, help="seconds of watching after a pause")
     p.add_argument("--max-load", type=float, default=3.0, help="wait, for 90 s at most, until the load is below")
-    p.add_argument("--max-minutes", type=float, default=55, help="the whole run ends then")
+    p.add_argument("--max-minutes", type=float, default=120, help="the whole run ends then")
     p.add_argument("--keep", action="store_true", help="keep the agents' logs in the folder for temporary files")
     p.add_argument("--serf-profile", default="lan")
     opt = p.parse_args()
     for x in opt.scenarios:
-        if x not in ALL:
-            p.error(f"--scenarios: there is no scenario {x!r}; these there are: {', '.join(ALL)}")
+        if x not in KNOWN:
+            p.error(f"--scenarios: there is no scenario {x!r}; these there are: {', '.join(KNOWN)}")
     if os.geteuid():
         sys.exit("only root may make network namespaces: run this as root")
     return opt

@@ -1,6 +1,7 @@
 """What the measurement must know of an agent, and ours, by its HTTP API."""
 import contextlib
 import json
+import os
 import re
 import shutil
 import signal
@@ -42,7 +43,7 @@ class Adapter:
 
     def __init__(self, opt):
         self.opt = opt
-        self.bin = opt.bin or self.find()
+        self.bin = os.path.abspath(opt.bin or self.find())
 
     def find(self):
         raise NotImplementedError
@@ -52,6 +53,12 @@ class Adapter:
 
     def argv(self, node, ip, seeds, data):
         raise NotImplementedError
+
+    def server_argv(self, node, ip, data):
+        """The command of the server beside this node's agent; None if it has none."""
+
+    def scrape(self, cluster):
+        """Reads what monitoring would, once."""
 
     def client(self, sock):
         """Client over a fresh, unconnected socket of the node's namespace (connects it)."""
@@ -77,7 +84,10 @@ class ChronikClient(Client):
         self.f = s.makefile("rb", 65536)
 
     def members(self):
-        self.s.sendall(self.REQUEST)
+        return {m["name"]: m["status"] for m in json.loads(self.get("/v1/members"))["members"]}
+
+    def get(self, path):
+        self.s.sendall(self.REQUEST.replace(b"/v1/members", path.encode()))
         first = self.f.readline()
         if not first:
             raise ConnectionError("eof")
@@ -88,7 +98,7 @@ class ChronikClient(Client):
         body = self.f.read(n)
         if b" 200" not in first:
             raise ConnectionError(first.decode("latin1").strip())
-        return {m["name"]: m["status"] for m in json.loads(body)["members"]}
+        return body
 
 
 class ChronikAdapter(Adapter):
@@ -124,3 +134,43 @@ class ChronikAdapter(Adapter):
             n = e + 4 + int(m[1]) if m else 0
             return n if m and len(buf) >= n else None
         return sock, c.REQUEST, size
+
+
+class BeforeAdapter(ChronikAdapter):
+    """Ours at an earlier commit."""
+
+    name = "before"
+
+    def version(self):
+        return self.opt.commit or sys.exit("--agent before: say with --commit COMMIT what --bin was built of")
+
+
+class EquippedAdapter(ChronikAdapter):
+    """Ours as in production: encrypted, scraped, and the first three drive a real etcd each. The others are observers."""
+
+    name = "equipped"
+    SERVERS = ("n0", "n1", "n2")
+
+    def __init__(self, opt):
+        super().__init__(opt)
+        if not shutil.which("etcd"):
+            sys.exit("--agent equipped: etcd is not in the PATH: install it")
+        self.key = subprocess.run([self.bin, "keygen"], capture_output=True, check=True, timeout=5).stdout
+
+    def argv(self, node, ip, seeds, data):
+        with open(os.open(f"{data}.key", os.O_WRONLY | os.O_CREAT, 0o600), "wb") as f:
+            f.write(self.key)
+        role = ["--server", "etcd", "--bootstrap-expect", "3"] if node in self.SERVERS else ["--role", "observer"]
+        return super().argv(node, ip, seeds, data) + ["--encrypt-key-file", f"{data}.key"] + role
+
+    def server_argv(self, node, ip, data):
+        if node in self.SERVERS:
+            return [self.bin, "exec", "--http", f"127.0.0.1:{self.api_port}", "--", "etcd", "--data-dir", f"{data}.etcd",
+                    "--listen-peer-urls", f"http://{ip}:2380"]
+
+    def scrape(self, cluster):
+        if not all([cluster.ask(i, "get", "/metrics") for i in range(cluster.n)]):
+            raise RuntimeError("an agent shows no metrics")
+        members = json.loads(cluster.ask(cluster.n - 1, "get", "/v1/members"))["members"]
+        if sum(m.get("server") == "up" for m in members) != len(self.SERVERS):
+            raise RuntimeError("not every etcd is up; log:\n" + cluster.tail(0))

@@ -25,6 +25,7 @@ class Cluster:
         self.ad, self.n = ad, n
         self.names = [f"n{i}" for i in range(n)]
         self.procs = [None] * n
+        self.servers = {}
         self.clients = [None] * n
         self.net = Net(n)
         self.dir = tempfile.mkdtemp(prefix=f"peers-{os.getpid()}-")
@@ -39,11 +40,11 @@ class Cluster:
         for c in self.clients:
             if c:
                 c.close()
-        for p in self.procs:
+        for p in [*self.procs, *self.servers.values()]:
             if p and p.poll() is None:
                 with contextlib.suppress(ProcessLookupError):
                     p.kill()
-        for p in self.procs:
+        for p in [*self.procs, *self.servers.values()]:
             if p:
                 with contextlib.suppress(Exception):
                     p.wait(10)
@@ -60,10 +61,13 @@ class Cluster:
         if seeds is None:
             seeds = [] if i == 0 else [self.net.ip(0)]
         argv = self.ad.argv(self.names[i], self.net.ip(i), seeds, data)
+        server = self.ad.server_argv(self.names[i], self.net.ip(i), data)
         with open(self.logfile(i), "ab") as out, self.net.inside(self.net.ns[i]):
+            how = dict(stdin=subprocess.DEVNULL, stdout=out, stderr=out, cwd=data, preexec_fn=_pdeath)
+            if server and i not in self.servers:
+                self.servers[i] = subprocess.Popen(server, **how)
             t = now()
-            self.procs[i] = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=out, stderr=out,
-                                             cwd=data, preexec_fn=_pdeath)
+            self.procs[i] = subprocess.Popen(argv, **how)
         self.drop(i)
         return t
 
@@ -200,6 +204,18 @@ class Cluster:
         with open(f"/proc/{self.procs[i].pid}/smaps_rollup") as f:
             d = dict(re.findall(r"^(\w+): +(\d+) kB", f.read(), re.M))
         return int(d["Rss"]), int(d["Pss"]), int(d.get("Private_Dirty", 0))
+
+    def mappings(self, i):
+        """Resident KiB by what is mapped."""
+        kib = dict.fromkeys(("code", "data", "libraries", "anonymous"), 0)
+        with open(f"/proc/{self.procs[i].pid}/smaps") as f:
+            found = re.findall(r"^\w+-\w+ (\S+) \S+ \S+ \d+ *(.*)\n(?:.*\n)*?Rss: +(\d+)", f.read(), re.M)
+        for mode, path, rss in found:
+            if path == os.path.realpath(self.ad.bin):
+                kib["code" if "x" in mode else "data"] += int(rss)
+            else:
+                kib["libraries" if path.startswith("/") else "anonymous"] += int(rss)
+        return kib
 
     def threads(self, i):
         return len(os.listdir(f"/proc/{self.procs[i].pid}/task"))

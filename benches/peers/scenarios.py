@@ -6,14 +6,17 @@ import random
 import selectors
 import signal
 import statistics
+import subprocess
 import sys
 import time
 
 from agents import UP
 from cluster import Cluster, Watch
+from heap import profile
 from noise import Noise, machine, mmm, rnd
 
 now = time.monotonic
+SCRAPED_EVERY_S = 15   # as in the configuration that Prometheus ships
 
 
 def log(*a):
@@ -243,7 +246,27 @@ class Bench:
                           out_Bps_per_node=round(sum(b[0] - a[0] for a, b in zip(c0, c1)) / n / secs),
                           all_alive_after_s=rnd(max(d.values()) - th) if len(d) == n else None)
 
+    def busy(self):
+        n, loops = 60, 8
+        z = self.noise()
+        with Cluster(self.ad, n) as cl:
+            cl.up(timeout=120)
+            time.sleep(self.opt.settle_short)
+            marks = cl.log_marks()
+            spin = ["timeout", str(self.opt.steady_s), "sh", "-c", "while :; do :; done"]
+            for p in [subprocess.Popen(spin) for _ in range(loops)]:
+                p.wait()
+            failed, suspected = cl.log_events(marks)
+        self.emit("busy", n, z, loops=loops, seconds=self.opt.steady_s, false_failed_log=len(failed),
+                  suspicions_log=len(suspected))
+
+    def heap(self):
+        n = 60
+        z = self.noise()
+        self.emit("heap", n, z, bytes=profile(self.opt, n))
+
     def steady(self):
+        os.sync()   # pages of a program that was just written would count as each process's own
         for n in self.opt.steady_sizes:
             z = self.noise()
             with Cluster(self.ad, n) as cl:
@@ -251,7 +274,9 @@ class Bench:
                 time.sleep(self.opt.settle)
                 p0 = cl.net.proto_bytes()
                 c0, u0, t0 = cl.net.counters(), [cl.cpu(i) for i in range(n)], now()
-                time.sleep(self.opt.steady_s)
+                while (left := t0 + self.opt.steady_s - now()) > 0:
+                    self.ad.scrape(cl)
+                    time.sleep(min(left, SCRAPED_EVERY_S))
                 c1, u1, t1 = cl.net.counters(), [cl.cpu(i) for i in range(n)], now()
                 p1 = cl.net.proto_bytes()
                 s = t1 - t0
@@ -272,6 +297,7 @@ class Bench:
                           cpu_kernel_pct=round(kernel * 100 / ticks) if ticks else None,
                           rss_kB=mmm([m[0] for m in mem], 0), pss_kB=mmm([m[1] for m in mem], 0),
                           private_dirty_kB=mmm([m[2] for m in mem], 0),
+                          mapped_kB=cl.mappings(n - 1),
                           threads=mmm([cl.threads(i) for i in range(n)], 0),
                           all_alive=al == [n] * n)
 

@@ -21,26 +21,21 @@ pub(crate) struct File {
     pub(crate) text: String,
 }
 
-const BEGIN: &str = "# Performance
-";
+/// The first page, with the names of its tables in braces.
+const SUMMARY: &str = include_str!("summary.txt");
 
-const ABOUT: &str = "
-Serf runs with its `lan` profile, ours with its defaults, on hosts of their own on one machine, one after the other. What a silent host takes
-is the trade that [the suspicion](#what-a-longer-suspicion-costs-simulated) makes: 0.8 s of it are what a process may stand still
-without being called failed. What was tried and did not help is on [a page of its own](experiments.md).
+const ABOUT: &str = "# All measurements
 
-All tables are made by `cargo bench --no-default-features --bench report` of the raw results in [performance](performance); a test checks
-that. Every row says how often, on which machine, under which load and when. Times are in seconds unless a column says otherwise; of
-three, the first is the smallest, the last the largest, and the bold one the median. *Load* is the system's load average of the last minute,
-smallest and largest while measuring, the measurement itself included.
+The tables behind [performance](../performance.md). They are made by `cargo bench --no-default-features --bench report` of the raw results
+in this folder; a test checks that. Every row says how often, on which machine, under which load and when. Times are in seconds unless a
+column says otherwise; of three, the first is the smallest, the last the largest, and the bold one the median. *Load* is the system's load
+average of the last minute, smallest and largest while measuring, the measurement itself included.
 ";
 
 const TRADEOFF: &str = "
-The suspicion and the probe period are those of the LAN profile times a factor, one at a time. Why the LAN profile takes 800 ms and
-300 ms: a shorter suspicion wins little, since a crash, which the host itself confirms, is known just as soon, and a process that is
-stopped for a second, by a snapshot, a live migration or a collection of garbage, would be called failed; a longer one makes a silent host
-known later by as much as it forgives. Half the probe period costs twice the packets and forgives less; twice the period costs half
-of them, and makes a silent host known 0.4 s later. Lost packets decide nothing here: they are told from failures by other means.
+The suspicion and the probe period are those of the LAN profile times a factor, one at a time; a host that takes no connection has half the
+suspicion. With less than 800 ms a process that is stopped for a second, by a debugger or its CPU quota, would be called failed, and a crash
+would be known no sooner, since the host itself confirms it. Half the probe period costs twice the packets and forgives less.
 ";
 
 const ANOMALIES: &str = "
@@ -61,13 +56,9 @@ other, again and again for five minutes, and end together: then all must agree a
 ";
 
 const COSTS: &str = "
-Nearly all of our memory is pages of the program's file, which all processes share and which the kernel takes back where it needs room;
-*its own* is what nobody else can use meanwhile. It is measured without the AWS provider, which adds 3 MB. Built for size
-(`CARGO_PROFILE_RELEASE_OPT_LEVEL=s`) the program holds 0.6 MB less, but takes a fifth more CPU at rest, and the API answers a fifth
-less often; so release is built for speed. What is left is hard to spare, for the kernel maps 64 KiB around each page that is used, and
-those are all over the program. A machine that is otherwise idle needs more CPU for the same, since it sleeps and wakes in between. What
-CPU there is goes into packets: a probe every 300 ms, its answer, and the other's. `CHRONIK_AGENT_PROFILE=wan python3 benches/peers
---agent chronik --scenarios steady` measures one every 2 s; what fewer probes cost in time to detect is above.
+The traffic of equipped hosts includes that of their three etcds; the busiest and the largest member there is one that drives an etcd. The CPU
+goes into packets: a probe every 300 ms, its answer, and the other's. A machine that is otherwise idle needs more of it for the same, since it
+sleeps and wakes in between. `CHRONIK_AGENT_PROFILE=wan python3 benches/peers --agent chronik --scenarios steady` measures a probe every 2 s.
 ";
 
 const SIEGE: &str = "
@@ -91,7 +82,8 @@ const END: &str = "
 benches/measure          # everything, as root; nothing else should run on the machine
 ```
 
-It installs nothing: it wants `ip` (iproute2), `nft` (nftables) and `serf`, and says so. Its arguments go to
+It installs nothing: it wants `ip` (iproute2), `nft` (nftables), `serf`, `etcd` and `valgrind`, and says so. `BEFORE=COMMIT` names
+another commit to compare with. Its arguments go to
 `benches/peers`, such as `--reps 20 --reps-join 20` for more repetitions. Each part alone:
 
 ```sh
@@ -108,7 +100,7 @@ cargo bench --no-default-features --bench report
 `python3 benches/peers --help` tells how the hosts are made and what can be chosen. Serf runs with its `lan` profile and
 `-retry-interval=1s`, ours with its defaults. In a join all start at once once the first answers, and each knows the
 first alone; measured is from the last start until each lists all. In a crash the process is killed, and measured is until
-the first and until all others say so. Packets were lost for all four rates and both agents at the same time. Quiet is
+the first and until all others say so. Pauses, goodbyes, partitions and losses ran beside other work, as their loads show. Quiet is
 whoever has no rumour left to pass on: measured is until all are, from the moment at which all know. Lines
 of the suites `sim`, `campaign` and `tradeoff` come from the simulator:
 simulated time, any machine; CONTRIBUTING.md has the commands.
@@ -134,13 +126,21 @@ pub(crate) fn make(root: &Path) -> Result<Vec<File>, String> {
     let rows = rows(&root.join(FOLDER))?;
     let mut plots = Plots { files: vec![], links: BTreeMap::new() };
     plots.draw("founding", &foundings(&rows))?;
-    plots.draw("join", &by_size("Until all see all", "median, s", join_s(&rows)))?;
-    plots.draw("crash", &detections(&rows))?;
-    plots.draw("traffic", &by_size("Traffic at rest", "bytes/s sent", steady(&rows, "/mean_out_Bps")))?;
+    let times =
+        |scenario| and_simulated(&rows, (scenario, |row| row.repetitions("all_s")), (scenario, "/seconds"));
+    plots.draw("join", &by_size("Until all see all", "median, s", times("join")))?;
+    plots.draw("crash", &by_size("Until all know of a crash", "median, s", times("crash")))?;
+    let sent = and_simulated(&rows, ("steady", glance::sent), ("rest", "/bytes_per_s"));
+    plots.draw("traffic", &by_size("Traffic at rest (simulated: without headers)", "bytes/s sent", sent))?;
     plots.draw("cpu", &by_size("CPU at rest", "CPU s/min", steady(&rows, "/cpu_s_per_min_sched/median")))?;
     plots.draw("memory", &by_size("Memory at rest", "RSS, KiB", steady(&rows, "/rss_kB/median")))?;
     plots.draw("tradeoff", &tradeoff(&rows))?;
-    let mut page = BEGIN.to_owned() + &glance::table(&rows) + ABOUT;
+    let summary = SUMMARY
+        .replace("{glance}\n", &glance::table(&rows))
+        .replace("{sizes}\n", &glance::sizes(&rows))
+        .replace("{memory}\n", &glance::memory(&rows));
+    plots.files.push(File { path: format!("{FOLDER}.md"), text: summary });
+    let mut page = ABOUT.to_owned();
     page += "\n| machine | |\n|---|---|\n";
     for (letter, words) in machines(&rows) {
         page += &format!("| {letter} | {words} |\n");
@@ -156,7 +156,7 @@ pub(crate) fn make(root: &Path) -> Result<Vec<File>, String> {
         page += note(heading);
     }
     page += END;
-    plots.files.push(File { path: "docs/performance.md".to_owned(), text: page });
+    plots.files.push(File { path: format!("{FOLDER}/details.md"), text: page });
     Ok(plots.files)
 }
 
@@ -173,7 +173,7 @@ impl Plots {
         let Drawing { title, x, y, logarithmic, series } = drawing;
         let text = Plot { title, x, y, logarithmic: *logarithmic, series }.svg()?;
         self.files.push(File { path: format!("{FOLDER}/{name}.svg"), text });
-        self.links.insert(name, format!("\n![{title}](performance/{name}.svg)\n"));
+        self.links.insert(name, format!("\n![{title}]({name}.svg)\n"));
         Ok(())
     }
 }
@@ -187,7 +187,11 @@ struct Drawing {
 }
 
 fn named(agent: &str) -> &str {
-    if agent == "serf" { "Serf" } else { "chronik-agent" }
+    match agent {
+        "serf" => "Serf",
+        "chronik" => "chronik-agent",
+        other => other,
+    }
 }
 
 /// Measured values by kind and size; a plot shows the median if there is more than one.
@@ -205,13 +209,18 @@ fn by_size(title: &'static str, y: &'static str, values: Values) -> Drawing {
     Drawing { title, x: "members", y, logarithmic: true, series: series.collect() }
 }
 
-fn join_s(rows: &[Row]) -> Values {
+/// A figure of ours and of Serf's in a real scenario, and the number at a path in a simulated one.
+fn and_simulated(
+    rows: &[Row],
+    (real, read): (&str, fn(&Row) -> Vec<f64>),
+    (simulated, path): (&str, &str),
+) -> Values {
     let mut values = Values::new();
-    for row in rows {
-        let (name, new) = if row.is("peers", "join") {
-            (named(row.agent()).to_owned(), row.repetitions("all_s"))
-        } else if row.is("sim", "join") {
-            ("chronik-agent, simulated".to_owned(), row.number("/seconds").into_iter().collect())
+    for row in rows.iter().filter(|row| matches!(row.agent(), "chronik" | "serf")) {
+        let (name, new) = if row.is("peers", real) {
+            (named(row.agent()).to_owned(), read(row))
+        } else if row.is("sim", simulated) {
+            ("simulated".to_owned(), row.number(path).into_iter().collect())
         } else {
             continue;
         };
@@ -281,30 +290,5 @@ fn foundings(rows: &[Row]) -> Drawing {
         y: "share of foundings",
         logarithmic: false,
         series,
-    }
-}
-
-fn detections(rows: &[Row]) -> Drawing {
-    let mut values = Values::new();
-    for row in rows {
-        let (name, new) = if row.is("peers", "crash") {
-            (named(row.agent()).to_owned(), row.repetitions("all_s"))
-        } else if row.is("sim", "crash") {
-            ("chronik-agent, simulated".to_owned(), row.number("/seconds").into_iter().collect())
-        } else {
-            continue;
-        };
-        values.entry(name).or_default().entry(row.members()).or_default().extend(new);
-    }
-    let series = values.into_iter().flat_map(|(name, sizes)| {
-        let of = move |(size, values)| Series { name: format!("{name}, N={size}"), points: shares(values) };
-        sizes.into_iter().filter(|(_, values)| !values.is_empty()).map(of)
-    });
-    Drawing {
-        title: "From a crash until all others know",
-        x: "seconds",
-        y: "share of crashes",
-        logarithmic: false,
-        series: series.collect(),
     }
 }

@@ -86,6 +86,12 @@ impl Row {
         self.line.pointer(path)?.as_f64()
     }
 
+    /// The named numbers under this key.
+    pub(super) fn parts(&self, key: &str) -> impl Iterator<Item = (&String, f64)> {
+        let parts = self.line[key].as_object().into_iter().flatten();
+        parts.filter_map(|(name, amount)| Some((name, amount.as_f64()?)))
+    }
+
     /// This number in each repetition that has one.
     pub(super) fn repetitions(&self, key: &str) -> Vec<f64> {
         let repetitions = self.line["reps"].as_array().into_iter().flatten();

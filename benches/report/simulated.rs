@@ -35,7 +35,8 @@ pub(super) fn tradeoffs(rows: &[Row]) -> String {
         "worst",
         "a silent host is known: median",
         "worst",
-        "longest pause that is no failure",
+        "longest pause of a process that is no failure",
+        "longest outage of a host",
         "false failures in half an hour, 25 % lost",
         "40 % lost",
         "50 % lost",
@@ -43,10 +44,11 @@ pub(super) fn tradeoffs(rows: &[Row]) -> String {
     for row in picked(rows, "tradeoff", "tradeoff") {
         let paths = ["/crash_s", "/crash_worst_s", "/silent_s", "/silent_worst_s"];
         let known = paths.into_iter().map(|path| one(row, path));
-        let pause = row.number("/pause_ms").map_or("-".to_owned(), |ms| figure(ms / 1e3));
+        let forgiven = ["/pause_ms", "/outage_ms"]
+            .map(|path| row.number(path).map_or("-".to_owned(), |ms| figure(ms / 1e3)));
         let false_ones = ["/false_25", "/false_40", "/false_50"].into_iter().map(|path| one(row, path));
         let knobs = [row.members().to_string(), one(row, "/suspicion_ms"), one(row, "/probe_ms")];
-        let cells: Vec<_> = knobs.into_iter().chain(known).chain([pause]).chain(false_ones).collect();
+        let cells: Vec<_> = knobs.into_iter().chain(known).chain(forgiven).chain(false_ones).collect();
         table.add_line(&cells, 10, &[row]);
     }
     table.text()
@@ -86,11 +88,10 @@ pub(super) fn anomalies(rows: &[Row]) -> String {
                 let [median, ..] = tail(rows.iter().filter_map(|row| row.number(path)).collect());
                 median
             };
-            let name = if *agent == "chronik" { named(agent) } else { agent };
             let (wrong, by_healthy) = ("/false_failed", "/false_failed_by_healthy");
             let cells = [
                 campaign.to_owned(),
-                name.to_owned(),
+                named(agent).to_owned(),
                 size.to_string(),
                 figure(sum(rows, wrong)),
                 share(wrong),

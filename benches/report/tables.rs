@@ -8,19 +8,20 @@ use super::{named, raw::Row, simulated};
 pub(super) fn all(rows: &[Row]) -> Vec<(&'static str, String, &'static [&'static str])> {
     vec![
         ("A founding", foundings(rows), &["founding"]),
-        ("Joining", joins(rows), &["join"]),
-        ("A crash", crashes(rows, "crash"), &["crash"]),
+        ("Joining", joins(rows), &[]),
+        ("A crash", crashes(rows, "crash"), &[]),
         ("A host that falls silent", crashes(rows, "crash_host"), &[]),
         ("A pause", pauses(rows), &[]),
         ("A goodbye", leaves(rows), &[]),
         ("A partition that heals", heals(rows), &[]),
         ("Lost packets", losses(rows), &[]),
+        ("A busy host", busy_hosts(rows), &[]),
         ("Large clusters, simulated", simulated::large_clusters(rows), &[]),
         ("What a longer suspicion costs, simulated", simulated::tradeoffs(rows), &["tradeoff"]),
         ("Members that stand still, simulated", simulated::anomalies(rows), &[]),
         ("Members that cannot hear or speak, simulated", simulated::asymmetric(rows), &[]),
         ("A node-year, simulated", simulated::node_years(rows), &[]),
-        ("Cost at rest", costs(rows), &["traffic", "cpu", "memory"]),
+        ("Cost at rest", costs(rows), &["cpu", "memory"]),
         ("The start of one agent", starts(rows), &[]),
         ("The local API", api(rows), &[]),
         ("The same, asked by one program for both", apis(rows), &[]),
@@ -67,9 +68,13 @@ impl Table {
         if self.lines.is_empty() {
             return String::new();
         }
-        let rule = "|---".repeat(self.head.len());
-        format!("| {} |\n{rule}|\n{}", self.head.join(" | "), self.lines.concat())
+        head(&self.head) + &self.lines.concat()
     }
+}
+
+/// The first two lines of a table.
+pub(super) fn head(columns: &[&str]) -> String {
+    format!("| {} |\n{}|\n", columns.join(" | "), "|---".repeat(columns.len()))
 }
 
 /// The value with three significant digits, and no more behind the point than needed.
@@ -242,6 +247,16 @@ fn losses(rows: &[Row]) -> String {
     grouped(rows, "loss", &[("% lost", "/loss_pct"), ("seconds", "/seconds")], &columns)
 }
 
+fn busy_hosts(rows: &[Row]) -> String {
+    let columns = [
+        ("busy loops beside them", "/loops"),
+        ("seconds", "/seconds"),
+        ("suspected", "/suspicions_log"),
+        ("called failed", "/false_failed_log"),
+    ];
+    single(rows, "peers", "busy", &columns).text()
+}
+
 fn pauses(rows: &[Row]) -> String {
     let columns = [
         ("stopped for", "/seconds"),
@@ -259,9 +274,11 @@ fn costs(rows: &[Row]) -> String {
         ("sent, bytes/s", "/mean_out_Bps"),
         ("packets/s", "/mean_out_pps"),
         ("CPU s/min", "/cpu_s_per_min_sched/median"),
-        ("of it in the kernel, %", "/cpu_kernel_pct"),
+        ("of the busiest member", "/cpu_s_per_min_sched/max"),
+        ("CPU in the kernel, %", "/cpu_kernel_pct"),
         ("RSS, KiB", "/rss_kB/median"),
         ("of it its own, KiB", "/private_dirty_kB/median"),
+        ("of the largest member", "/private_dirty_kB/max"),
         ("threads", "/threads/median"),
         ("measured for, s", "/seconds"),
     ];
@@ -302,7 +319,7 @@ fn apis(rows: &[Row]) -> String {
         ("p99, µs", "/c8/p99_us"),
         ("answer, bytes", "/c1/reply_bytes"),
     ];
-    single(rows, "peers", "api", &columns).text()
+    grouped(rows, "api", &[], &columns)
 }
 
 fn core(rows: &[Row]) -> String {

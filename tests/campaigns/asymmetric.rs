@@ -175,7 +175,7 @@ fn print_a_thousand(what: &str, Run { verdicts, faulty }: &Run) {
 }
 
 #[test]
-#[ignore = "takes an hour: a measurement"]
+#[ignore = "takes minutes: a measurement"]
 fn a_thousand_and_ten_of_them_faulty() {
     print_a_thousand("deaf", &run_deaf(0, 1_000, 10, 5));
     print_a_thousand("mute", &run_mute(0, 1_000, 10, 400));
