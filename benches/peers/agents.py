@@ -40,6 +40,7 @@ class Adapter:
     fail_re = None      # regex over the agent's log: group 1 = member just declared failed
     suspect_re = None   # likewise for suspicions (informative only)
     gone_means_left = False
+    least_settle_s = 0  # before it is at rest
 
     def __init__(self, opt):
         self.opt = opt
@@ -149,6 +150,7 @@ class EquippedAdapter(ChronikAdapter):
     """Ours as in production: encrypted, scraped, and the first three drive a real etcd each. The others are observers."""
 
     name = "equipped"
+    least_settle_s = 300    # a bootstrap of sixty overloads a small machine, after which agents probe less often for minutes
     SERVERS = ("n0", "n1", "n2")
 
     def __init__(self, opt):

@@ -271,7 +271,8 @@ class Bench:
             z = self.noise()
             with Cluster(self.ad, n) as cl:
                 cl.up(timeout=120)
-                time.sleep(self.opt.settle)
+                settle = max(self.opt.settle, self.ad.least_settle_s)
+                time.sleep(settle)
                 p0 = cl.net.proto_bytes()
                 c0, u0, t0 = cl.net.counters(), [cl.cpu(i) for i in range(n)], now()
                 while (left := t0 + self.opt.steady_s - now()) > 0:
@@ -286,7 +287,7 @@ class Bench:
                 pps = [(b[1] - a[1]) / s for a, b in zip(c0, c1)]
                 tot = sum(b[0] - a[0] for a, b in zip(c0, c1)) / n / s
                 ticks, kernel = (sum(b[k] - a[k] for a, b in zip(u0, u1)) for k in (0, 2))
-                self.emit("steady", n, z, seconds=round(s, 1), settle_s=self.opt.settle,
+                self.emit("steady", n, z, seconds=round(s, 1), settle_s=settle,
                           out_Bps=mmm(bps, 1), out_pps=mmm(pps, 2), mean_out_Bps=round(tot, 1),
                           mean_out_pps=round(sum(pps) / n, 2),
                           mean_ip_Bps=round(tot - 14 * sum(pps) / n, 1),

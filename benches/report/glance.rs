@@ -131,7 +131,7 @@ pub(super) fn memory(rows: &[Row]) -> String {
         large.map(|(name, amount)| format!("{name} {:.0}", amount / unit)).collect::<Vec<_>>().join(", ")
     };
     format!(
-        "{}| resident, by mapping (smaps) | {} |\n| heap, by the module that allocates (massif) | {} |\n",
+        "{}| resident, by mapping (smaps) | {} |\n| heap, by the module that allocates (heaptrack) | {} |\n",
         head(&["one of 60 at rest", "KiB, from 4 on"]),
         parts("steady", "mapped_kB", 1.0),
         parts("heap", "bytes", KIB),

@@ -82,7 +82,7 @@ const END: &str = "
 benches/measure          # everything, as root; nothing else should run on the machine
 ```
 
-It installs nothing: it wants `ip` (iproute2), `nft` (nftables), `serf`, `etcd` and `valgrind`, and says so. `BEFORE=COMMIT` names
+It installs nothing: it wants `ip` (iproute2), `nft` (nftables), `serf`, `etcd` and `heaptrack`, and says so. `BEFORE=COMMIT` names
 another commit to compare with. Its arguments go to
 `benches/peers`, such as `--reps 20 --reps-join 20` for more repetitions. Each part alone:
 
@@ -100,7 +100,7 @@ cargo bench --no-default-features --bench report
 `python3 benches/peers --help` tells how the hosts are made and what can be chosen. Serf runs with its `lan` profile and
 `-retry-interval=1s`, ours with its defaults. In a join all start at once once the first answers, and each knows the
 first alone; measured is from the last start until each lists all. In a crash the process is killed, and measured is until
-the first and until all others say so. Pauses, goodbyes, partitions and losses ran beside other work, as their loads show. Quiet is
+the first and until all others say so. Scenarios that mostly wait for timers may have run beside other work, as their loads show. Quiet is
 whoever has no rumour left to pass on: measured is until all are, from the moment at which all know. Lines
 of the suites `sim`, `campaign` and `tradeoff` come from the simulator:
 simulated time, any machine; CONTRIBUTING.md has the commands.

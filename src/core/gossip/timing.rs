@@ -44,7 +44,7 @@ pub const REAPED_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Timing {
     /// One data centre: a process may stand still for a second (300 + 800 ms), a whole host may be away for half of one (300 + 400
-    /// ms), and everybody knows of a silent host within a second. docs/performance/details.md has the cost of other values.
+    /// ms), and everybody knows of a silent host after about a second. docs/performance/details.md has the cost of other values.
     pub const LAN: Self = Self {
         probe_period: Duration::from_millis(300),
         probe_rtt: Duration::from_millis(100),
