@@ -62,7 +62,7 @@ fn failures(world: &World) -> Vec<Change> {
 #[test]
 fn a_crash_is_known_to_all_within_the_goal() {
     for (count, seeds, median, worst) in
-        [(2, 20, 1.0, 1.6), (3, 20, 1.0, 1.6), (10, 20, 1.2, 2.0), (60, 6, 2.0, 3.0)]
+        [(2, 20, 1.0, 1.6), (3, 20, 1.0, 1.6), (10, 20, 0.45, 0.8), (60, 9, 0.4, 0.9)]
     {
         let took = known_after(count, seeds, |world, _, gone| world.crash(gone));
         let measured = figures(&format!("a crash, {count} members"), took);
@@ -77,6 +77,23 @@ fn a_silent_host_is_known_to_all_within_the_goal() {
         let measured = figures(&format!("a silent host, {count} members"), took);
         assert!(measured.median <= median && measured.worst <= worst, "{measured:?}");
     }
+}
+
+/// Slow round trips are forgotten by number, so that agents which probed less often for them would remember them for minutes.
+#[test]
+fn soon_after_an_overload_a_silent_host_is_known_as_fast_as_before() {
+    let took = known_after(10, 10, |world, others, gone| {
+        for distance in [40.0, 80.0] {
+            world.network.places = (0..=gone).map(|node| (node, [distance * node as f64, 0.0])).collect();
+            world.run_for(15 * SECOND);
+        }
+        world.network.places.clear();
+        world.run_for(45 * SECOND);
+        assert_eq!(failures(world), []);
+        world.cut(others, &[gone]);
+    });
+    let measured = figures("a silent host after an overload", took);
+    assert!(measured.median <= 1.1 && measured.worst <= 1.6, "{measured:?}");
 }
 
 /// Cuts the last member off for a while, and waits for what comes of it.

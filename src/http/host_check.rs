@@ -2,7 +2,7 @@
 //! browser. A name that an attacker has pointed at this host (DNS rebinding) shows in `Host`, a page of another origin
 //! in `Origin`.
 
-use std::net::{IpAddr, SocketAddrV4};
+use std::net::IpAddr;
 
 use axum::{
     extract::Request,
@@ -57,10 +57,6 @@ fn require_own_name(request: &Request, local: IpAddr, allowed: &[String]) -> Res
 /// True if `asked`, a host with or without a port, is a loopback name, the address at which the connection arrived, or an
 /// allowed name. Ports are not compared: they change on the way through a forwarded port.
 fn is_ours(asked: &str, local: IpAddr, allowed: &[String]) -> bool {
-    // Nearly every request names 127.0.0.1, which takes no allocation to tell.
-    if asked.parse::<SocketAddrV4>().is_ok_and(|addr| addr.ip().is_loopback()) {
-        return true;
-    }
     let Ok(authority) = asked.parse::<Authority>() else {
         return false;
     };

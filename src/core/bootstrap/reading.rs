@@ -218,17 +218,16 @@ impl Counting<'_> {
     /// True if a majority of the voters that a list names say otherwise at a lower version, though they have heard of it: a list
     /// that was committed is known to a majority of itself.
     fn is_refuted(&self, counting: &[Counting<'_>], is_alive: IsAlive<'_>) -> bool {
-        let denies = |voter: &Voter| {
-            let Some(id) = voter.id.filter(|id| is_alive(*id)) else { return false };
-            counting.iter().any(|other| {
-                let has_heard = other.group.heard.is_some_and(|heard| {
-                    heard.reporter == self.heard.reporter && heard.number >= self.heard.number
-                });
-                let is_other = !other.group.voters.is_empty() && !other.group.names_the_same(self.group);
-                other.heard.reporter == id && other.group.index < self.group.index && has_heard && is_other
-            })
+        let is_denial = |other: &&Counting<'_>| {
+            let is_of_this =
+                |heard: Heard| heard.reporter == self.heard.reporter && heard.number >= self.heard.number;
+            other.group.index < self.group.index
+                && other.group.heard.is_some_and(is_of_this)
+                && !other.group.voters.is_empty()
+                && !other.group.names_the_same(self.group)
         };
-        let voters = &self.group.voters;
-        voters.iter().filter(|voter| denies(voter)).count() > voters.len() / 2
+        let deniers: Vec<_> = counting.iter().filter(is_denial).map(|other| other.heard.reporter).collect();
+        let denies = |voter: &&Voter| voter.id.is_some_and(|id| deniers.contains(&id) && is_alive(id));
+        self.group.voters.iter().filter(denies).count() > self.group.voters.len() / 2
     }
 }

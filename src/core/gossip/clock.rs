@@ -177,6 +177,11 @@ impl Clock {
         self.queue.next()
     }
 
+    /// True if this tick is due by `at`.
+    pub(super) fn is_due_by(&self, tick: &Tick, at: Instant) -> bool {
+        self.queue.ticks.iter().take_while(|((due, ..), _)| *due <= at).any(|(_, due)| due == tick)
+    }
+
     /// The next tick that is due by `now`.
     pub(super) fn pop_due(&mut self, now: Instant) -> Option<Tick> {
         self.latest = now;

@@ -22,16 +22,19 @@ use std::{
 use foca::{Header, Member, Message, State, Timer};
 use rand::rngs::StdRng;
 
-pub(super) use self::probe::{Transport, Way};
 use self::{
     accusers::Accusers,
-    asking::{accusing_ping, ask_others, warning},
+    asking::{accusing_ping, announce, ask_others, warning},
     case::{Case, Waits},
     checks::{Check, Checks},
     health::Health,
     probe::{Outcome, Probes},
     speech::Speech,
     trouble::Trouble,
+};
+pub(super) use self::{
+    case::doubt,
+    probe::{Transport, Way},
 };
 use super::{
     action::{Action, Draft, Judge, Purpose, Question, Source, Suspect, Telling},
@@ -100,13 +103,18 @@ impl Detector {
         if !facts.roster.state(&accused).is_suspect_at(incarnation) {
             return;
         }
-        self.cases.insert(accused.id, Case::new(suspect, facts));
+        let case = Case::new(suspect, facts);
+        let is_announced = case.is_announced;
+        self.cases.insert(accused.id, case);
         self.suspicions += 1;
         self.accuse(&accused, incarnation, evidence, facts, out);
         out.push(warning(&accused, incarnation));
         match source {
             Source::Probe | Source::Verdict => ask_others(&accused, incarnation, facts, rng, out),
             Source::Check => {}
+        }
+        if is_announced {
+            announce(&Member::new(accused, incarnation, State::Suspect), facts, out);
         }
         self.plan_verdict(&accused.id, facts, out);
     }
@@ -199,7 +207,9 @@ impl Detector {
         if unshared && self.cases.get_mut(&id).is_some_and(Case::try_put_off) {
             return self.begin_again(id, facts, rng, out);
         }
-        self.cases.remove(&id);
+        if self.cases.remove(&id).is_some_and(|case| case.is_announced) && !unshared {
+            announce(&Member::new(accused, incarnation, State::Down), facts, out);
+        }
         let judge = if is_alone { Judge::CutOff } else { Judge::Connected };
         out.push(Action::Condemn { accused, incarnation, judge });
     }
@@ -475,22 +485,5 @@ impl Detector {
         (*checks, *accusers) = (Checks::default(), Accusers::default());
         reminded.clear();
         sentenced.clear();
-    }
-}
-
-/// Suspects a member against which nothing was heard here, because another node calls it failed. It gets the chance to
-/// refute: another's word alone kills nobody.
-pub(super) fn doubt(accused: &Peer, at: u16, facts: &Facts<'_>, out: &mut Vec<Action>) {
-    // The former side of a node that has given way may say so for a while.
-    if facts.is_settling {
-        return;
-    }
-    // A member that has refuted a later suspicion has refuted this one.
-    if let Life::Alive { incarnation } = facts.roster.state(accused)
-        && incarnation <= at
-        && let Some(accused) = facts.roster.peer(&accused.id)
-    {
-        let evidence = Evidence::Silent;
-        out.push(Action::Suspect(Suspect { accused, incarnation: at, evidence, source: Source::Verdict }));
     }
 }

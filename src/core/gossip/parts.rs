@@ -265,8 +265,7 @@ impl Parts {
                 self.partition.note_contact(&with, &facts, &mut out);
             }
             Action::NoteRoundTrip(with, round_trip) => {
-                let next = facts.now + turns::rest(&facts, round_trip);
-                self.clock.put_off(|tick| self.engine.is_probe(tick), next, self.timing.probe_period / 2);
+                turns::plan_rest(&mut self.clock, round_trip, &facts);
                 self.coordinates.measure(with.id, round_trip);
             }
             Action::Emit(event) => self.events.push_back(event),

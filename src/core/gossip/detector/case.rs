@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use crate::gossip::{
-    action::{Source, Suspect},
+    action::{Action, Source, Suspect},
     facts::Facts,
     peer::Peer,
+    roster::Life,
     rumours::Evidence,
 };
 
@@ -34,6 +35,9 @@ pub(super) struct Case {
     pub(super) evidence: Evidence,
     /// Set if its host has taken no connection from this node, so that it is not the process alone that stands still.
     pub(super) is_unreached: bool,
+    /// Set if it began with the refusal of this node's own probe. One node in a period finds a crash so, and no overload looks like
+    /// it, so that this one can afford to tell everybody.
+    pub(super) is_announced: bool,
     put_off: u32,
     /// Set if it began with another node's verdict, which is not to be believed before it has run out.
     pub(super) doubted: bool,
@@ -65,6 +69,7 @@ impl Case {
             warned: since,
             evidence,
             is_unreached: false,
+            is_announced: source == Source::Probe && evidence == Evidence::Refused,
             put_off: 0,
             doubted,
             deaf,
@@ -140,6 +145,23 @@ impl Case {
         let may = self.put_off < PUT_OFF;
         self.put_off += u32::from(may);
         may
+    }
+}
+
+/// Suspects a member against which nothing was heard here, because another node calls it failed. It gets the chance to
+/// refute: another's word alone kills nobody.
+pub(in crate::gossip) fn doubt(accused: &Peer, at: u16, facts: &Facts<'_>, out: &mut Vec<Action>) {
+    // The former side of a node that has given way may say so for a while.
+    if facts.is_settling {
+        return;
+    }
+    // A member that has refuted a later suspicion has refuted this one.
+    if let Life::Alive { incarnation } = facts.roster.state(accused)
+        && incarnation <= at
+        && let Some(accused) = facts.roster.peer(&accused.id)
+    {
+        let evidence = Evidence::Silent;
+        out.push(Action::Suspect(Suspect { accused, incarnation: at, evidence, source: Source::Verdict }));
     }
 }
 

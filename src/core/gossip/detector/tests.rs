@@ -79,6 +79,30 @@ fn a_suspicion_that_the_engine_took_is_told_to_all_to_the_accused_and_to_others_
 }
 
 #[test]
+fn only_the_node_whose_probe_was_refused_tells_others_directly_and_the_same_ones_both_times() {
+    use Evidence::{Refused, Silent};
+    for (source, evidence, count) in
+        [(Source::Probe, Refused, 64), (Source::Check, Refused, 0), (Source::Probe, Silent, 0)]
+    {
+        let direct = |told: Vec<String>| -> Vec<_> {
+            told.into_iter().filter(|line| line.starts_with("send 1 updates")).collect()
+        };
+        let (mut view, mut detector) = (View::of(2..=100), Detector::default());
+        view.suspect(2, 0);
+        let first = direct(open(&mut detector, &mut view, &Suspect { source, ..suspicion(2, evidence) }));
+        assert_eq!(first.len(), count, "{source:?}, {evidence:?}");
+        view.wait(Duration::from_secs(1));
+        for from in [3, 4] {
+            view.hear(from);
+            detector.hear_accusation(accusation(from, 2, evidence), &view.facts(), &mut vec![]);
+        }
+        let verdict = review(&mut detector, &mut view);
+        assert_eq!(verdict.last().unwrap(), "condemn, Connected");
+        assert_eq!(direct(verdict), first);
+    }
+}
+
+#[test]
 fn a_refusal_makes_an_open_case_worse_once() {
     let mut view = View::of([2, 3]);
     let mut detector = with_case(&mut view);

@@ -8,7 +8,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::gossip::{facts::Facts, peer::Peer};
+use crate::gossip::{
+    clock::{Clock, Tick},
+    facts::Facts,
+    peer::Peer,
+};
 
 /// The member whose turn it is for this node now; `None` if there is no other.
 pub(in crate::gossip) fn turn(facts: &Facts<'_>) -> Option<Peer> {
@@ -35,9 +39,24 @@ pub(super) fn is_due(answered: Option<Instant>, facts: &Facts<'_>) -> bool {
     answered.is_some_and(|last| period(facts, last) < period(facts, facts.now))
 }
 
+/// Lets a node rest until its next turn, which has just had its answer after this round trip.
+pub(in crate::gossip) fn plan_rest(clock: &mut Clock, round_trip: Duration, facts: &Facts<'_>) {
+    let (next, spread) = (facts.now + rest(facts, round_trip), facts.timing.probe_period / 2);
+    let is_probe = |tick: &Tick| facts.engine.is_probe(tick);
+    // The period may have been stretched for a slow answer. Slow ones are forgotten only as fast as quick ones follow.
+    if round_trip <= facts.timing.probe_rtt {
+        clock.hasten(is_probe, next);
+    }
+    clock.put_off(is_probe, next, spread);
+    // The look for missing members is worth no wake-up of its own while none has failed.
+    if clock.is_due_by(&Tick::Heal, next + spread) && facts.roster.failed(facts.me().id).next().is_none() {
+        clock.hasten(|tick| *tick == Tick::Heal, facts.now);
+    }
+}
+
 /// Time for which a node rests that has just had its answer after this round trip: until the middle of the next period. Then it need
 /// not wait for being probed itself. So far from its ends, the clocks of others may be ahead or behind.
-pub(in crate::gossip) fn rest(facts: &Facts<'_>, round_trip: Duration) -> Duration {
+fn rest(facts: &Facts<'_>, round_trip: Duration) -> Duration {
     let length = facts.timing.probe_period;
     let asked = facts.horizon.since_1970(facts.now).saturating_sub(round_trip);
     let passed = asked.as_nanos() % length.as_nanos().max(1);
