@@ -299,6 +299,9 @@ impl Machine {
         while let Some((to, talk)) = self.council.poll_talk() {
             self.gossip.send_founding(to, talk, now);
         }
+        if self.lookout().has_met(&self.bootstrap, now) {
+            self.review.look_again();
+        }
         let index = self.membership.index;
         let look = self.review.look(index, now);
         if look == Look::Changed || look == Look::Aged && self.has_aged(now) {

@@ -41,6 +41,21 @@ fn three_servers_start_in_any_order() {
     }
 }
 
+/// The last server may be known by rumour first. Its first own word changes no membership, and is looked at all the same.
+#[test]
+fn three_servers_are_told_within_two_seconds_of_the_last_start() {
+    for seed in 0..100 {
+        let mut world = World::new(seed);
+        let nodes = world.add_servers(3, 3);
+        for node in &nodes {
+            world.run_for(Duration::from_millis(200 + 7 * seed));
+            world.start(*node);
+        }
+        let took = world.run_until(2 * SECOND, |world| all_told(world, &nodes, "bootstrap"));
+        assert!(took.is_some(), "seed {seed}\n{}", world.describe());
+    }
+}
+
 #[test]
 fn a_fourth_server_with_one_address_joins() {
     for (seed, member) in [(1, 0), (2, 1), (3, 2)] {

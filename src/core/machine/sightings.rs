@@ -17,6 +17,8 @@ use crate::{
 
 /// Shortest time for which contact counts as direct.
 const DIRECT_FOR: Duration = Duration::from_secs(5);
+/// Most members whose contact is looked at after each input; that of more is seen with the ages, once a second.
+const WATCHED: usize = 64;
 
 /// Addresses that the providers list.
 pub(super) type Seeds = BTreeMap<SocketAddr, Listed>;
@@ -107,6 +109,17 @@ impl Lookout<'_> {
                 || seen.nodes.get(&member.id).is_some_and(|known| known.contact == self.contact(member, now))
         };
         !self.membership.members.values().all(same) || self.unanswered() != seen.unanswered_seeds
+    }
+
+    /// True if this node waits to found and has heard a member itself that `bootstrap` knows by rumour: that may be all it waits for.
+    pub(super) fn has_met(&self, bootstrap: &Bootstrap, now: Instant) -> bool {
+        let (members, seen) = (&self.membership.members, &bootstrap.sightings().nodes);
+        let is_met = |member: &Member| {
+            seen.get(&member.id).is_some_and(|known| known.contact == Contact::Reported)
+                && self.contact(member, now) == Contact::Direct
+        };
+        let waits = self.gossip.own_metadata().expect.is_some() && bootstrap.cluster().is_none();
+        waits && members.len() <= WATCHED && members.values().any(is_met)
     }
 
     fn contact(&self, member: &Member, now: Instant) -> Contact {
