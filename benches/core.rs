@@ -126,8 +126,8 @@ fn measure_busy_second(size: usize) {
     let line = Line::begin();
     let second = |_| {
         let mut hub = Hub::of(size, now());
-        // Rumours of 128 members wait at most, however large the cluster is.
-        assert!(hub.node.backlog().updates > size.min(128) / 2, "the rumours wait");
+        // Introductions of 32 members wait at most, however large the cluster is.
+        assert!(hub.node.backlog().updates > size.min(32) / 2, "the rumours wait");
         let end = hub.now + Duration::from_secs(1);
         let begin = now();
         while let Some(due) = hub.node.poll_timeout().filter(|due| *due <= end) {

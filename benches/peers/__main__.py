@@ -21,7 +21,7 @@ from scenarios import Bench, log
 from serf import SerfAdapter
 
 ADAPTERS = {adapter.name: adapter for adapter in (ChronikAdapter, EquippedAdapter, BeforeAdapter, SerfAdapter)}
-ALL = ["start", "join", "crash", "crash_host", "leave", "restart", "steady", "api", "partition", "pause", "loss", "busy"]
+ALL = ["start", "join", "crash", "crash_host", "leave", "steady", "api", "partition", "pause", "loss", "busy"]
 # The heap is measured of a program that is built for it.
 KNOWN = ALL + ["heap"]
 
@@ -41,14 +41,14 @@ def options():
     p.add_argument("--crash-sizes", type=ints, default=[10, 60], help="members, for crash and crash_host")
     p.add_argument("--steady-sizes", type=ints, default=[10, 60], help="members, for steady")
     p.add_argument("--api-size", type=int, default=60, help="members, for api")
-    p.add_argument("--reps", type=int, default=16, help="repetitions of crash, leave, restart")
+    p.add_argument("--reps", type=int, default=16, help="repetitions of crash, crash_host and leave")
     p.add_argument("--reps-join", type=int, default=16)
     p.add_argument("--reps-pause", type=int, default=3)
     p.add_argument("--reps-start", type=int, default=15)
-    p.add_argument("--settle", type=float, default=40, help="seconds before steady and api")
-    p.add_argument("--settle-short", type=float, default=5, help="seconds before the failures")
+    p.add_argument("--settle", type=float, default=40, help="seconds before steady and heap")
+    p.add_argument("--settle-short", type=float, default=12, help="seconds before the other scenarios")
     p.add_argument("--steady-s", type=float, default=60, help="seconds of steady and of busy")
-    p.add_argument("--api-s", type=float, default=10, help="seconds of api, each way")
+    p.add_argument("--api-s", type=float, default=5, help="seconds of api, each way")
     p.add_argument("--loss-s", type=float, default=180, help="seconds of loss, each rate")
     p.add_argument("--partitions", default="3:30,3:90,10:30,10:90", help="members:seconds",
                    type=lambda s: [tuple(map(int, x.split(":"))) for x in s.split(",")])

@@ -40,7 +40,6 @@ class Adapter:
     fail_re = None      # regex over the agent's log: group 1 = member just declared failed
     suspect_re = None   # likewise for suspicions (informative only)
     gone_means_left = False
-    least_settle_s = 0  # before it is at rest
 
     def __init__(self, opt):
         self.opt = opt
@@ -150,7 +149,6 @@ class EquippedAdapter(ChronikAdapter):
     """Ours as in production: encrypted, scraped, and the first three drive a real etcd each. The others are observers."""
 
     name = "equipped"
-    least_settle_s = 300    # a bootstrap of sixty overloads a small machine, after which agents probe less often for minutes
     SERVERS = ("n0", "n1", "n2")
 
     def __init__(self, opt):
@@ -171,8 +169,9 @@ class EquippedAdapter(ChronikAdapter):
                     "--listen-peer-urls", f"http://{ip}:2380"]
 
     def scrape(self, cluster):
-        if not all([cluster.ask(i, "get", "/metrics") for i in range(cluster.n)]):
-            raise RuntimeError("an agent shows no metrics")
+        for i in range(cluster.n):
+            if not cluster.ask(i, "get", "/metrics"):
+                raise RuntimeError(f"{cluster.names[i]} shows no metrics; log:\n" + cluster.tail(i))
         members = json.loads(cluster.ask(cluster.n - 1, "get", "/v1/members"))["members"]
         if sum(m.get("server") == "up" for m in members) != len(self.SERVERS):
             raise RuntimeError("not every etcd is up; log:\n" + cluster.tail(0))

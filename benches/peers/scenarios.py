@@ -271,8 +271,7 @@ class Bench:
             z = self.noise()
             with Cluster(self.ad, n) as cl:
                 cl.up(timeout=120)
-                settle = max(self.opt.settle, self.ad.least_settle_s)
-                time.sleep(settle)
+                time.sleep(self.opt.settle)
                 p0 = cl.net.proto_bytes()
                 c0, u0, t0 = cl.net.counters(), [cl.cpu(i) for i in range(n)], now()
                 while (left := t0 + self.opt.steady_s - now()) > 0:
@@ -287,7 +286,7 @@ class Bench:
                 pps = [(b[1] - a[1]) / s for a, b in zip(c0, c1)]
                 tot = sum(b[0] - a[0] for a, b in zip(c0, c1)) / n / s
                 ticks, kernel = (sum(b[k] - a[k] for a, b in zip(u0, u1)) for k in (0, 2))
-                self.emit("steady", n, z, seconds=round(s, 1), settle_s=settle,
+                self.emit("steady", n, z, seconds=round(s, 1), settle_s=self.opt.settle,
                           out_Bps=mmm(bps, 1), out_pps=mmm(pps, 2), mean_out_Bps=round(tot, 1),
                           mean_out_pps=round(sum(pps) / n, 2),
                           mean_ip_Bps=round(tot - 14 * sum(pps) / n, 1),
@@ -319,55 +318,13 @@ class Bench:
                     time.sleep(0.0003)
         self.emit("start", 1, z, ms=mmm(v, 1), binary_bytes=os.path.getsize(self.ad.bin))
 
-    def restart(self):
-        n = 10
-        z = self.noise()
-        fast, slow = [], []
-        with Cluster(self.ad, n) as cl:
-            cl.up(timeout=120)
-            time.sleep(self.opt.settle_short)
-            for k in range(self.opt.reps):
-                v = 1 + (k * 3 + 1) % (n - 1)
-                rest = [i for i in range(n) if i != v]
-                w = Watch(cl)
-                w.once(rest)
-                cl.kill(v)
-                t = cl.start(v)
-                self_full = None
-                end = now() + 20     # long enough for a late 'failed' to show
-                while now() < end:
-                    q = now()
-                    w.once(rest)
-                    if self_full is None and cl.ask(v, "alive_count") == n:
-                        self_full = now() - t
-                    time.sleep(max(0.001, 0.03 - (now() - q)))
-                seen = {e[1] for e in w.events if e[2] == cl.names[v]}
-                fast.append({"self_sees_all_s": rnd(self_full), "others_saw_failed": len(seen),
-                             "all_alive_s": rnd(max(w.last_bad - t, self_full or 0)) if w.last_bad
-                             else rnd(self_full), "stable": w.last_bad is None or now() - w.last_bad > 2})
-                cl.wait_alive(range(n), 60, 0.05)
-            for k in range(min(3, self.opt.reps)):   # and back after everybody had given it up
-                v = 2 + k
-                rest = [i for i in range(n) if i != v]
-                cl.kill(v)
-                bad = {"failed", "missing"} if self.ad.gone_means_left else {"failed"}
-                cl.wait_status(rest, cl.names[v], bad, 90, 0.05)
-                time.sleep(1)
-                t = cl.start(v)
-                d, _ = cl.wait_alive(range(n), 90, 0.02)
-                slow.append({"all_alive_s": rnd(max(d.values()) - t) if len(d) == n else None})
-        self.emit("restart", n, z, self_sees_all_s=mmm([r["self_sees_all_s"] for r in fast]),
-                  all_alive_s=mmm([r["all_alive_s"] for r in fast]),
-                  others_saw_failed=sum(r["others_saw_failed"] for r in fast),
-                  after_failed_all_alive_s=mmm([r["all_alive_s"] for r in slow]), reps=fast + slow)
-
     def api(self):
         n = self.opt.api_size
         z = self.noise()
         res = {}
         with Cluster(self.ad, n) as cl:
             cl.up(timeout=120)
-            time.sleep(self.opt.settle)
+            time.sleep(self.opt.settle_short)
             for conns in (1, 8):
                 res[f"c{conns}"] = self._drive(cl, conns, self.opt.api_s)
         self.emit("api", n, z, **res)

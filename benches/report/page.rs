@@ -72,7 +72,7 @@ key, or have stolen it (`stolen`).
 Attackers and agents share two processors. Without keys anybody can make up members, up to 16,384 of them, and the accounts that one frame
 gives of hundreds are what the longest turn verifies. With a key none of this is reached: a packet without it costs microseconds. Against
 a stolen key there is no bound but another key: its owner is a member, makes up others, has them spoken to wherever he says that they are,
-and the healthy members go on among them.
+and the healthy members go on among them. The longest turn is a single event; with a stolen key it has been measured above its bound.
 ";
 
 const END: &str = "
@@ -100,7 +100,7 @@ cargo bench --no-default-features --bench report
 `python3 benches/peers --help` tells how the hosts are made and what can be chosen. Serf runs with its `lan` profile and
 `-retry-interval=1s`, ours with its defaults. In a join all start at once once the first answers, and each knows the
 first alone; measured is from the last start until each lists all. In a crash the process is killed, and measured is until
-the first and until all others say so. Scenarios that mostly wait for timers may have run beside other work, as their loads show. Quiet is
+the first and until all others say so. Scenarios that wait for timers of seconds run side by side, Serf's failures among them. Quiet is
 whoever has no rumour left to pass on: measured is until all are, from the moment at which all know. Lines
 of the suites `sim`, `campaign` and `tradeoff` come from the simulator:
 simulated time, any machine; CONTRIBUTING.md has the commands.

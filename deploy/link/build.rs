@@ -1,5 +1,6 @@
 //! The build script: a release is linked with the functions side by side that a running agent uses (`order.ld`). They are a quarter of the
 //! code, but the kernel maps at least 64 KiB around each: strewn over the program, they make nearly all of it resident.
+#![expect(clippy::disallowed_methods, reason = "cargo tells a build script everything by the environment")]
 
 use std::{env, fs, path::PathBuf, process::Command};
 
