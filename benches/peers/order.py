@@ -6,6 +6,7 @@
 import argparse
 import pathlib
 import re
+import shutil
 import signal
 import sys
 import time
@@ -66,8 +67,8 @@ def main():
     parser.add_argument("bin", help="the agent's program, with its symbols")
     parser.set_defaults(keep=False)
     opt = parser.parse_args()
-    if not tracer.functions(opt.bin):
-        parser.error(f"{opt.bin} has no symbols: build it as --help says")
+    if not shutil.which(opt.bin) or not tracer.functions(opt.bin):
+        parser.error(f"{opt.bin} is no program with symbols: build it as --help says")
     resting, plain = entered(ChronikAdapter, opt)
     _, equipped = entered(EquippedAdapter, opt, ["/metrics"])
     groups = {"Keys, metrics, a server": equipped - plain - resting, "Start, join, failures, API": plain - resting, "At rest": resting}
