@@ -5,7 +5,9 @@ mod belonging;
 mod chronik;
 mod driver;
 mod etcd;
+mod fault;
 mod flag;
+mod health;
 mod hooks;
 mod kind;
 mod lines;
@@ -24,10 +26,12 @@ pub(crate) use self::program::run as run_program;
 pub use self::{
     belonging::{Belonging, adopted},
     driver::{
-        Answer, Ask, AskError, Changing, DataError, DataPlace, Driver, Fault, Identity, Lack, MemberChange,
-        ServerMember, Sight,
+        Answer, Ask, Changing, DataError, DataPlace, Driver, Identity, Lack, MemberChange, ServerMember,
+        Sight,
     },
+    fault::{AskError, Fault},
     flag::ServerFlag,
+    health::{MemberHealth, Replication},
     kind::{DataWords, DefaultEndpoint, Facts, Kind, Recovery},
     seen::{Leader, Seen, SeenMember, SeenWait},
     tls::TlsFiles,

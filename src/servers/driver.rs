@@ -9,7 +9,11 @@ use std::{
 
 use futures_util::future::BoxFuture;
 
-use super::kind::Kind;
+pub(super) use super::fault::{AskError, Fault};
+use super::{
+    health::{MemberHealth, Replication},
+    kind::Kind,
+};
 use crate::{
     admission,
     bootstrap::{Founding, ServerId},
@@ -102,6 +106,33 @@ pub trait Driver: fmt::Debug + Send + Sync {
     fn sight<'a>(&'a self, answer: &'a Answer) -> Sight<'a> {
         let up = answer.members.iter().filter(|member| member.is_up == Some(true));
         Box::pin(std::future::ready(up.map(|member| member.member.clone()).collect()))
+    }
+
+    /// Classifies each member of `answer` as up, down or unknown. Returns within two seconds.
+    ///
+    /// The default treats every member outside [`Self::sight`] as down. Override it if a check can be inconclusive.
+    fn probe<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, MemberHealth> {
+        Box::pin(async { MemberHealth { up: self.sight(answer).await, ..MemberHealth::default() } })
+    }
+
+    /// Checks, without changing anything, whether the application data has all of its replicas. Returns within four seconds.
+    ///
+    /// A running member is removed only if the leader's agent gets [`Replication::Complete`]; an error counts as incomplete.
+    /// `health --for vote` uses each agent's own result. The default suits servers whose voters all hold all the data.
+    fn replication<'a>(&'a self, _: &'a Answer) -> BoxFuture<'a, Result<Replication, AskError>> {
+        Box::pin(std::future::ready(Ok(Replication::Complete)))
+    }
+
+    /// Starts to restore missing replicas. The leader's agent calls this repeatedly while replication is pending, so it must be
+    /// idempotent and work from the server's current state alone. Returns within six seconds.
+    fn restore_replicas<'a>(&'a self, _: &'a Answer) -> Changing<'a> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Tries to clear a leader that keeps refusing a change although all members are up, by transferring its leadership.
+    /// Returns `None` if that does not help with this kind of server or this `refusal`. The future ends within six seconds.
+    fn clear_stuck_leader<'a>(&'a self, _: &'a Answer, _refusal: &AskError) -> Option<Changing<'a>> {
+        None
     }
 
     /// Makes one change of the members, at the server beside the agent, which leads; where the answer that it follows from had a
@@ -262,83 +293,6 @@ pub struct ServerMember {
     pub has_run: Option<bool>,
     /// True if the server's own word is that it runs, false if that it does not; `None` where it says nothing.
     pub is_up: Option<bool>,
-}
-
-/// A server that gave no good answer, and where it was asked.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{place}{path} {fault}")]
-pub struct AskError {
-    /// The server's port, or the directory of the programs.
-    pub place: String,
-    /// The path that was asked for, or the program.
-    pub path: String,
-    /// The fault.
-    pub fault: Fault,
-}
-
-/// The reason why an answer is none. Each continues a sentence that begins with the place, and ends in a remedy.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
-    /// Nobody listens there, or the network is in the way.
-    #[error("cannot be reached ({0}): start the server, or say with --server where it is asked")]
-    Unreachable(String),
-    /// Nothing came in time.
-    #[error("gave no answer within {} s: look at the server's log", .0.as_secs())]
-    Silent(Duration),
-    /// The connection broke before the answer was whole.
-    #[error("broke off its answer ({0}): look at the server's log")]
-    Broken(String),
-    /// It answers with a status that is no success.
-    #[error("answered with status {0}: look at the server's log, or say with --server where it is asked")]
-    Status(u16),
-    /// It runs, and is in no quorum.
-    #[error("has no leader: start a majority of the members, and look at its log")]
-    Leaderless,
-    /// It does not do what it is asked to.
-    #[error("refuses ({0}): look at the server's log")]
-    Refused(String),
-    /// It sends elsewhere, where nobody follows: another server's answer is not this one's.
-    #[error("redirects to {0:?}: say with --server where the server beside this agent itself is asked")]
-    Redirect(String),
-    /// The answer is longer than any that this kind gives.
-    #[error("answered with more than {0} bytes: say with --server where the server is asked")]
-    TooLong(usize),
-    /// The answer is not of this kind of server.
-    #[error(
-        "gave no answer of this kind of server ({0}): say with --server where it is asked, and which kind it is"
-    )]
-    NotUnderstood(String),
-    /// Two parts of the answer speak of different servers.
-    #[error(
-        "answered for two servers, {0} and {1}: say with --server where one of them is asked, not a balancer"
-    )]
-    TwoServers(String, String),
-    /// A program of the user's own failed.
-    #[error("failed ({0}): run it by hand, with the same on its standard input")]
-    Program(String),
-    /// The file with what the server asks administrators for is of no use.
-    #[error("wants the word of --server-secret-file ({0})")]
-    Secret(String),
-    /// The server does not prove who it is, or does not take the agent's certificate.
-    #[error(
-        "cannot be asked by TLS ({0}): look at --server-ca-file, --server-cert-file and --server-key-file"
-    )]
-    Tls(String),
-}
-
-/// Characters of a refusal that are shown.
-const WORDS_SHOWN: usize = 200;
-
-impl Fault {
-    /// A refusal in the server's own words.
-    pub(super) fn refused(words: &str) -> Self {
-        Self::Refused(words.chars().filter(|char| !char.is_control()).take(WORDS_SHOWN).collect())
-    }
-
-    /// An answer of another kind of server, or of none.
-    pub(super) fn not_understood(problem: impl fmt::Display) -> Self {
-        Self::NotUnderstood(problem.to_string())
-    }
 }
 
 /// Data that does not say whose it is.
