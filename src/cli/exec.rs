@@ -261,7 +261,12 @@ async fn follow_server(
     let info: api::Info = waiting.insist(async || client.read_now("/v1/info").await).await?;
     // A kind that only a later version knows is none here.
     let server = info.config.server.and_then(|server| server.parse::<ServerFlag>().ok());
-    let tls = TlsFiles { secret: info.config.server_secret_file.map(PathBuf::from), ..TlsFiles::default() };
+    let tls = TlsFiles {
+        ca: info.config.server_ca_file.map(PathBuf::from),
+        cert: info.config.server_cert_file.map(PathBuf::from),
+        key: info.config.server_key_file.map(PathBuf::from),
+        secret: info.config.server_secret_file.map(PathBuf::from),
+    };
     let driver = server.map(|server| server.driver(&Endpoints::new(), &tls, None));
     if matches!(args.what, Condition::Bootstrap | Condition::Established) {
         let own = driver.as_ref().map(|driver| Template::of(driver.kind()));
