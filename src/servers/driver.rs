@@ -83,6 +83,11 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// Asks the server. Ends within four seconds, and holds a bounded answer.
     fn ask(&self) -> Ask<'_>;
 
+    /// Like [`Self::ask`], given the server ids that the agents have reported. For servers that cannot always name their cluster.
+    fn ask_among<'a>(&'a self, _known: &'a [ServerId]) -> Ask<'a> {
+        self.ask()
+    }
+
     /// The agent's user at such a server, as the server's configuration has to name it; `None` where it needs none.
     fn user(&self) -> Option<String> {
         None
