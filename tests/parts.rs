@@ -19,7 +19,6 @@ mod hosts_file;
 mod monitoring;
 mod nats;
 mod page;
-mod proof;
 mod proxies;
 mod rabbitmq;
 mod redis;

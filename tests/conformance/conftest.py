@@ -1,0 +1,75 @@
+"""Fixtures: a private network for each test, logs on failure, and the table of results."""
+
+import ctypes
+import os
+import shutil
+import tempfile
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+from cluster import Cluster
+from hosts import shell
+from packages import VERSIONS
+
+CLONE_NEWNET = 0x40000000
+CLUSTERS = pytest.StashKey()
+
+
+@contextmanager
+def private_network():
+    """Moves this thread, and all that it starts, into a new network namespace with a bridge at 10.0.0.254."""
+    libc = ctypes.CDLL(None, use_errno=True)
+    with open("/proc/thread-self/ns/net") as original:
+        assert libc.unshare(CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
+        try:
+            shell("ip link set lo up && ip link add br0 address 02:00:00:00:00:fe up type bridge")
+            shell("ip addr add 10.0.0.254/24 dev br0")
+            yield
+        finally:
+            assert libc.setns(original.fileno(), CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
+
+
+@pytest.fixture
+def new_cluster(request):
+    """Returns a function that creates the test's cluster, without hosts. Call it once, before using the network."""
+    clusters = request.node.stash[CLUSTERS] = []
+    with ExitStack() as cleanup:
+
+        def create(kind, version="current", *, secure=False):
+            (version,) = (candidate for candidate in VERSIONS[kind] if candidate.name == version)
+            if version.unavailable:
+                pytest.skip(f"NOT TESTED: {kind} {version.name}: {version.unavailable}")
+            version.install()
+            cleanup.enter_context(private_network())
+            directory = Path(tempfile.mkdtemp(prefix="conformance-"))
+            cleanup.callback(directory.rmdir)
+            shell(f"mount -t tmpfs -o mode=755 tmpfs {directory}")
+            cleanup.callback(shell, f"umount --lazy {directory}")
+            clusters.append(Cluster(directory, kind, version, secure))
+            cleanup.callback(clusters[-1].close)
+            return clusters[-1]
+
+        yield create
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    report = yield
+    if report.when == "call" and report.failed:
+        kept = item.config.rootpath.parents[1] / "target/conformance" / item.name
+        shutil.rmtree(kept, ignore_errors=True)
+        kept.mkdir(parents=True)
+        for cluster in item.stash.get(CLUSTERS, []):
+            for log in sorted(cluster.dir.glob("host-*/*.log")):
+                copy = shutil.copy(log, kept / f"{log.parent.name}-{log.name}")
+                lines = log.read_text(errors="replace").splitlines()[-3:]
+                report.sections.append((str(copy), "\n".join(line[:300] for line in lines)))
+    return report
+
+
+def pytest_terminal_summary(terminalreporter):
+    for report in sorted(terminalreporter.stats.get("passed", []), key=lambda report: report.nodeid):
+        if report.user_properties:
+            results = ", ".join(f"{name} {value}" for name, value in report.user_properties)
+            terminalreporter.write_line(f"{report.head_line}: {results}")

@@ -1,0 +1,223 @@
+"""Test hosts: each has its own network, host name, process ids, /etc and /var/lib, so documented commands run as is."""
+
+import json
+import os
+import shlex
+import shutil
+import signal
+import subprocess
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+
+REPO = Path(__file__).resolve().parents[2]
+AGENT = Path(os.environ.get("CHRONIK_AGENT", REPO / "target/debug/chronik-agent")).resolve()
+TIMEOUT = float(os.environ.get("CONFORMANCE_TIMEOUT", "180"))
+
+
+def eventually(check, timeout=TIMEOUT, errors=(AssertionError,)):
+    """Calls `check` until it neither raises one of `errors` nor returns False, and returns its result."""
+    deadline = time.monotonic() + timeout
+    while True:
+        try:
+            result = check()
+            assert result is not False, f"the condition was not met within {timeout} s"
+            return result
+        except errors:
+            if time.monotonic() > deadline:
+                raise
+        time.sleep(0.5)
+
+
+def consistently(check, seconds):
+    """Asserts that `check` neither raises nor returns False for `seconds`."""
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
+        assert check() is not False
+        time.sleep(0.5)
+
+
+def shell(command):
+    result = subprocess.run(command, shell=True, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, f"{command}: {result.stderr}"
+    return result.stdout
+
+
+def children(pid):
+    return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+
+
+class Service:
+    """A supervised shell command. Like Restart=on-failure, it is restarted one second after it fails."""
+
+    def __init__(self, host, name, command):
+        self.log = host.dir / f"{name}.log"
+        self.command = [*host.enter, "bash", "-c", command]
+        self.env = dict(host.env)
+        self.lock, self.stopped = threading.Lock(), threading.Event()
+        self.starts = 0
+        self.spawn()
+        threading.Thread(target=self.supervise, daemon=True).start()
+
+    def spawn(self):
+        self.starts += 1
+        with open(self.log, "a") as log:
+            self.process = subprocess.Popen(
+                self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self.env, process_group=0
+            )
+
+    def supervise(self):
+        while self.process.wait() != 0 and not self.stopped.wait(1):
+            with self.lock:
+                if not self.stopped.is_set():
+                    self.spawn()
+
+    def send_signal(self, number):
+        """Signals the command and its children, but not the nsenter process that waits for it."""
+        for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+            with suppress(ProcessLookupError):
+                if os.getpgid(pid) == self.process.pid and (pid != self.process.pid or number == signal.SIGCONT):
+                    os.kill(pid, number)
+
+    def stop(self, number=signal.SIGKILL):
+        with self.lock:
+            self.stopped.set()
+        eventually(lambda: self.process.poll() is not None or bool(children(self.process.pid)), errors=(Exception,))
+        self.send_signal(number)
+        self.send_signal(signal.SIGCONT)
+        self.process.wait(TIMEOUT)
+
+
+class Host:
+    """host-N at 10.0.0.N. Change `commands` and `env` before starting a service."""
+
+    def __init__(self, cluster, number):
+        self.cluster, self.name, self.ip, self.link = cluster, f"host-{number}", f"10.0.0.{number}", f"veth{number}"
+        self.dir = cluster.dir / self.name
+        self.commands, self.services, self.alive = {}, {}, True
+        for folder in ("bin", "var/lib", "var/log", "etc-upper", "etc-work", "home"):
+            (self.dir / folder).mkdir(parents=True)
+        self.install_agent(AGENT)
+        path = [self.dir / "bin", *cluster.version.path, "/usr/local/bin", "/usr/bin", "/usr/sbin"]
+        self.env = {"PATH": ":".join(map(str, path)), "HOME": str(self.dir / "home"), "LANG": "C.UTF-8"}
+        boot = (
+            f"hostname {self.name} && mount --bind var/lib /var/lib && mount --bind var/log /var/log && "
+            "mount -t overlay overlay -o lowerdir=/etc,upperdir=etc-upper,workdir=etc-work /etc && "
+            "mount -t tmpfs tmpfs /run && echo && sleep infinity; exit"
+        )
+        namespaces = ["--net", "--uts", "--mount", "--pid"]
+        self.unshare = subprocess.Popen(
+            ["unshare", *namespaces, "--kill-child", "--mount-proc", "bash", "-c", boot],
+            cwd=self.dir,
+            stdout=subprocess.PIPE,
+        )
+        assert self.unshare.stdout.readline(), "cannot create the host's namespaces"
+        (self.init,) = children(self.unshare.pid)
+        self.enter = ["nsenter", f"--target={self.init}", *namespaces, "--wd"]
+        shell(f"ip link add {self.link} master br0 up type veth peer name eth0 netns {self.init}")
+        self.check(f"ip link set lo up && ip addr add {self.ip}/24 dev eth0 && ip link set eth0 up")
+        self.write("/etc/hosts", "127.0.0.1 localhost\n" + "".join(f"10.0.0.{n} host-{n}\n" for n in range(1, 64)))
+        self.write("/etc/resolv.conf", "nameserver 127.0.0.1\n")
+
+    def __repr__(self):
+        return self.name
+
+    def install_agent(self, binary):
+        """Makes `binary` this host's chronik-agent."""
+        link = self.dir / "bin/chronik-agent"
+        link.unlink(missing_ok=True)
+        link.symlink_to(binary)
+
+    def path(self, path):
+        """Translates an absolute path on this host into one that the test can open."""
+        return Path(f"/proc/{self.init}/root") / Path(path).relative_to("/")
+
+    def write(self, path, text, mode=0o644):
+        file = self.path(path)
+        file.parent.mkdir(parents=True, exist_ok=True)
+        new = file.with_name(file.name + ".new")
+        new.write_text(text)
+        new.chmod(mode)
+        new.replace(file)
+        return path
+
+    def run(self, command, timeout=TIMEOUT):
+        """Runs a shell command. The result's `text` is standard output followed by standard error."""
+        words = [*self.enter, "timeout", str(timeout), "bash", "-c", command]
+        result = subprocess.run(
+            words, stdin=subprocess.DEVNULL, capture_output=True, text=True, env=self.env, check=False
+        )
+        result.ok, result.text = result.returncode == 0, result.stdout + result.stderr
+        return result
+
+    def check(self, command):
+        """Runs a shell command that must succeed, and returns its standard output."""
+        result = self.run(command)
+        assert result.ok, f"{self.name}: `{command}` exited with {result.returncode}: {result.text}"
+        return result.stdout
+
+    def api(self, path):
+        return json.loads(self.check(f"curl -sS --fail-with-body -m 20 {shlex.quote('http://127.0.0.1:7947' + path)}"))
+
+    def votes(self):
+        return self.run("chronik-agent health --for vote").ok
+
+    def reasons(self):
+        """The reason codes of the bootstrap decision."""
+        return [reason["code"] for reason in self.api("/v1/bootstrap?look=true").get("reasons", [])]
+
+    def troubles(self):
+        return "\n".join(self.api("/v1/self")["driver"]["troubles"])
+
+    def edit(self, service, old, new):
+        """Replaces text in a service's command."""
+        assert old in self.commands[service], self.commands[service]
+        self.commands[service] = self.commands[service].replace(old, new)
+
+    def start(self, *services):
+        """Starts the named services, or all that are not running."""
+        for name in services or self.commands:
+            if name not in self.services:
+                self.services[name] = Service(self, name, self.commands[name])
+        return self
+
+    def stop(self, *services, number=signal.SIGTERM):
+        """Stops the named services, or all of them with the agent last."""
+        for name in services or reversed(self.commands):
+            if name in self.services:
+                self.services.pop(name).stop(number)
+
+    def kill(self, *services):
+        self.stop(*services, number=signal.SIGKILL)
+
+    def network(self, *, up):
+        shell(f"ip link set {self.link} {'master br0' if up else 'nomaster'}")
+
+    def change_address(self, ip):
+        """Reboots the host with another IP address."""
+        self.kill()
+        self.check(f"ip addr flush dev eth0 && ip addr add {ip}/24 dev eth0")
+        self.commands = {name: command.replace(self.ip, ip) for name, command in self.commands.items()}
+        self.ip = ip
+        self.cluster.publish_seeds()
+        self.start()
+
+    def lose_disk(self):
+        """Kills the server, deletes its data and starts it again."""
+        self.kill(*(name for name in self.commands if name != "agent"))
+        eventually(lambda: shutil.rmtree(self.path(self.cluster.kind.data_dir)), errors=(OSError,))
+        self.start()
+
+    def destroy(self):
+        """Powers the host off permanently."""
+        if self.alive:
+            self.alive = False
+            self.network(up=False)
+            self.kill()
+            self.unshare.kill()
+            self.unshare.communicate()
+            self.cluster.publish_seeds()
+
+    def log(self, service):
+        return (self.dir / f"{service}.log").read_text(errors="replace")

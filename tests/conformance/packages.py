@@ -1,0 +1,115 @@
+"""Installs server versions from Debian and conda-forge into a cache directory, without changing the system."""
+
+import fcntl
+import os
+import shutil
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+
+CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "chronik-agent" / "servers"
+
+
+@dataclass(frozen=True)
+class Version:
+    """One version of a server. `source` is "system", "conda-forge", a Debian suite, or "$VARIABLE" naming a binary."""
+
+    name: str
+    source: str
+    packages: tuple = ()
+    with_dependencies: bool = False
+
+    @property
+    def prefix(self):
+        return CACHE / "-".join((self.source, *self.packages)).replace("=", "-")
+
+    @property
+    def path(self):
+        """The directories to put first on PATH."""
+        if self.source.startswith("$"):
+            return [Path(os.environ[self.source[1:]]).absolute().parent]
+        return [self.prefix / folder for folder in ("bin", "usr/bin", "usr/sbin")] if self.packages else []
+
+    @property
+    def unavailable(self):
+        """The reason why this machine cannot get this version, or None."""
+        if self.source.startswith("$"):
+            return None if os.environ.get(self.source[1:]) else f"{self.source[1:]} does not name the server's binary"
+        if self.source == "conda-forge":
+            return None if shutil.which("micromamba") else "micromamba is not installed"
+        if self.packages and not Path("/usr/share/keyrings/debian-archive-keyring.gpg").exists():
+            return "this is not a Debian system"
+        return None
+
+    def install(self):
+        marker = self.prefix / ".installed"
+        if not self.packages or marker.exists():
+            return
+        CACHE.mkdir(parents=True, exist_ok=True)
+        with open(CACHE / ".lock", "w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if marker.exists():
+                return
+            shutil.rmtree(self.prefix, ignore_errors=True)
+            if self.source == "conda-forge":
+                run("micromamba", "create", "-qy", "-p", self.prefix, "-c", "conda-forge", *self.packages)
+            else:
+                self.unpack_debs()
+            marker.touch()
+
+    def unpack_debs(self):
+        apt = CACHE / f"apt-{self.source}"
+        archives = apt / "archives"
+        shutil.rmtree(archives, ignore_errors=True)
+        for folder in (apt / "lists/partial", archives / "partial", apt / "empty"):
+            folder.mkdir(parents=True, exist_ok=True)
+        (apt / "status").touch()
+        (apt / "sources.list").write_text(f"deb {debian_mirror()} {self.source} main\n")
+        settings = {
+            "Dir::Etc::SourceList": apt / "sources.list",
+            "Dir::Etc::SourceParts": apt / "empty",
+            "Dir::State": apt,
+            "Dir::State::status": apt / "status",
+            "Dir::Cache": apt,
+            "APT::Sandbox::User": "root",
+            "Acquire::IndexTargets::deb::DEP-11::DefaultEnabled": "false",
+        }
+        apt_get = ["apt-get", "-qq", *(f"-o{key}={value}" for key, value in settings.items())]
+        run(*apt_get, "update")
+        fetch = ["install", "--download-only", "--no-install-recommends"] if self.with_dependencies else ["download"]
+        run(*apt_get, *fetch, *self.packages, cwd=archives)
+        for deb in archives.glob("*.deb"):
+            run("dpkg-deb", "--extract", deb, self.prefix)
+
+
+def debian_mirror():
+    """Returns the Debian mirror that this system is configured to use."""
+    targets = run("apt-get", "indextargets", "--no-release-info", "--format", "$(REPO_URI)").split()
+    mirrors = [uri for uri in targets if uri.endswith("/debian/")]
+    assert mirrors, f"apt has no Debian mirror among its sources: {sorted(set(targets))}"
+    return mirrors[0]
+
+
+def run(*command, cwd=None):
+    return subprocess.run(command, cwd=cwd, check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+SYSTEM = Version("system", "system")
+
+# The first version of each kind is the one that CI runs.
+VERSIONS = {
+    "etcd": [
+        Version("current", "forky", ("etcd-server", "etcd-client")),
+        Version("trixie", "trixie", ("etcd-server", "etcd-client")),
+        SYSTEM,
+    ],
+    "nats": [Version("current", "forky", ("nats-server",)), Version("trixie", "trixie", ("nats-server",)), SYSTEM],
+    "rabbitmq": [Version("current", "conda-forge", ("rabbitmq-server=4.2",)), SYSTEM],
+    "redis": [
+        Version("current", "conda-forge", ("redis-server=8.8",)),
+        Version("valkey", "conda-forge", ("valkey-server=9.1",)),
+        SYSTEM,
+    ],
+    "zookeeper": [Version("current", "forky", ("libzookeeper-java",), with_dependencies=True), SYSTEM],
+    "chronik": [Version("current", "$CHRONIK_SERVER")],
+}

@@ -1,0 +1,134 @@
+"""The scenarios that every driver must pass, for each server version, in plain text and with TLS and authentication."""
+
+import time
+from contextlib import contextmanager
+
+import pytest
+from hosts import eventually
+from packages import VERSIONS
+
+# Chronik cannot transfer leadership or copy messages to a new member, so it has its own scenario in test_chronik.py.
+KINDS = [kind for kind in VERSIONS if kind != "chronik"]
+MATRIX = [
+    pytest.param(
+        kind,
+        version.name,
+        secure,
+        id=f"{kind}-{version.name}-{'secure' if secure else 'plain'}",
+        marks=[] if secure and version is VERSIONS[kind][0] else [pytest.mark.nightly],
+    )
+    for kind in KINDS
+    for version in VERSIONS[kind]
+    for secure in (False, True)
+]
+
+
+@pytest.fixture
+def step(record_property):
+    """Reports how long a step took. Nothing is asserted about the time."""
+
+    @contextmanager
+    def timed(name):
+        start = time.monotonic()
+        yield
+        record_property(name, f"{time.monotonic() - start:.0f} s")
+
+    return timed
+
+
+@pytest.mark.parametrize(("kind", "version", "secure"), MATRIX)
+def test_replace_every_host(new_cluster, step, record_property, kind, version, secure):
+    cluster = new_cluster(kind, version, secure=secure)
+    with step("bootstrap"):
+        originals = cluster.bootstrap()
+    record_property("version", originals[0].api("/v1/self")["driver"]["version"])
+    writer = cluster.start_writer()
+
+    def replace(host):
+        host.destroy()
+        cluster.add_host().start()
+        cluster.wait_for_voters()
+        writer.wait_for_progress()
+
+    with step("leader removed"):
+        leader = cluster.leader()
+        other = next(host for host in originals if host is not leader)
+        other.check(f"chronik-agent voters remove {leader.name} --yes")
+        replace(leader)
+
+    # A remaining original host that leads goes first.
+    while remaining := [host for host in originals if host.alive]:
+        with step("dead host replaced"):
+            leader = cluster.leader()
+            replace(leader if leader in remaining else remaining[0])
+
+    with step("lost disk"):
+        first, second, _ = cluster.hosts
+        first.lose_disk()
+        eventually(lambda: "server_state_lost" in first.reasons())
+        eventually(lambda: second.check(f"chronik-agent voters replace {first.name} --yes"))
+        cluster.wait_for_voters()
+    writer.wait_for_progress()
+
+    with step("full restart"):
+        for host in cluster.hosts:
+            host.stop()
+        for host in cluster.hosts:
+            host.start()
+        cluster.wait_for_voters()
+    writer.wait_for_progress()
+
+    record_property("writes lost", f"0 of {writer.verify()}")
+    eventually(cluster.kind.check_replicas, errors=(AssertionError, *cluster.kind.errors))
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("kind", KINDS)
+def test_five_voters(new_cluster, step, record_property, kind):
+    cluster = new_cluster(kind)
+    cluster.size = 5
+    with step("bootstrap"):
+        hosts = cluster.bootstrap()
+    writer = cluster.start_writer()
+
+    with step("two dead hosts replaced"):
+        for host in hosts[:2]:
+            host.destroy()
+        for _ in range(2):
+            cluster.add_host().start()
+        cluster.wait_for_voters()
+    writer.wait_for_progress()
+
+    if cluster.kind.can_move:
+        with step("address changed"):
+            hosts[2].change_address("10.0.0.100")
+            cluster.wait_for_voters()
+
+    for host in cluster.hosts:
+        host.stop("server")
+    for host in cluster.hosts:
+        # Servers that return one by one must not be replaced while their agents run.
+        time.sleep(20)
+        host.start()
+    cluster.wait_for_voters()
+    writer.wait_for_progress()
+    record_property("writes lost", f"0 of {writer.verify()}")
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("kind", ["etcd", "redis", "zookeeper"])
+def test_recover_from_lost_majority(new_cluster, step, kind):
+    cluster = new_cluster(kind)
+    survivor, *others = cluster.bootstrap()
+    writer = cluster.start_writer()
+    writer.verify()
+    with step("recovered"):
+        for host in others:
+            host.destroy()
+        recover = f"chronik-agent voters recover --keep {survivor.name} --yes --i-will-lose-data --timeout 1s"
+        eventually(lambda: survivor.run(recover).returncode in (0, 3))
+        if cluster.kind.recovery == "restart":
+            survivor.stop("server")
+            survivor.start()
+        cluster.wait_for_voters()
+    writer.verify()
