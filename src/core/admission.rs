@@ -46,6 +46,7 @@
 //! - An address changes to what the agent announces, where the others are a majority without that member.
 //! - Nothing is done without a majority of the list, and all on the condition of the list's version, where there is one. A server
 //!   without versions is safe only as far as its leader alone makes changes and its list is read there.
+//! - [`Safeguards`] hold a change back while it depends on a member whose state is unknown, or on incomplete replication.
 //!
 //! # What the rules do not keep
 //!
@@ -75,6 +76,7 @@ mod numbers;
 mod outlook;
 mod plan;
 mod rule;
+mod safeguards;
 mod step;
 mod times;
 mod voter_count;
@@ -89,13 +91,17 @@ mod properties;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeSet, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
 
 pub use ask::{Answer, Ask, HasGroupKey, Note, Plan, Refused, Then};
 pub use list::{Kind, List, Listed, Seen};
 pub use look::{Agent, Away, Beside, Life, Look, Settings};
 pub use numbers::Numbers;
 pub use outlook::Outlook;
+pub use safeguards::{Hold, Safeguards};
 pub use step::{Change, Named, Newcomer, Removal, Step};
 pub use voter_count::{InvalidVoterCount, VoterCount};
 pub use wait::Wait;
@@ -105,7 +111,7 @@ use plan::Planner;
 use rule::Rules;
 use times::Times;
 
-use crate::bootstrap::ServerId;
+use crate::{bootstrap::ServerId, node::NodeId};
 
 /// Judge of admissions beside one server. See the module for how to drive it.
 #[derive(Debug, Clone, Default)]
@@ -118,6 +124,55 @@ impl Admission {
     pub fn handle_look(&mut self, look: &Look, now: Instant) -> Outlook {
         self.times.observe(look, now);
         Judge::new(look, &self.times, now, Rules::ALL).outlook()
+    }
+
+    /// Like [`Self::handle_look`], with safeguards. Also returns the agents that wait because of a safeguard.
+    pub fn reconcile(
+        &mut self,
+        look: &Look,
+        safeguards: &Safeguards,
+        now: Instant,
+    ) -> (Outlook, BTreeMap<NodeId, Hold>) {
+        // No failure timer runs for a member that may be up.
+        let optimistic = safeguards.assume_up(look);
+        self.times.observe(&optimistic, now);
+        let [if_down, if_up] = [look, &optimistic].map(|look| Judge::new(look, &self.times, now, Rules::ALL));
+        let allowed_if_up = if_up.steps();
+        let step = if_down.steps().into_iter().find(|step| {
+            allowed_if_up.contains(step) && safeguards.replication_hold(&step.change, look).is_none()
+        });
+        let (mut outlook, mut holds) = (if_down.outlook_for(step.clone()), BTreeMap::new());
+        if let Some(hold) = safeguards.unknown_hold(look) {
+            let waits_if_up = if_up.outlook_for(step).waits;
+            let uncertain = outlook.waits.extract_if(.., |node, wait| waits_if_up.get(node) != Some(wait));
+            holds.extend(uncertain.map(|(node, _)| (node, hold.clone())));
+        }
+        (outlook, holds)
+    }
+
+    /// Like [`Self::ask`], with safeguards.
+    ///
+    /// # Errors
+    /// The outer error is a safeguard that holds the request back. The inner one is a refusal by the rules.
+    pub fn request(
+        &mut self,
+        ask: &Ask,
+        look: &Look,
+        safeguards: &Safeguards,
+        now: Instant,
+    ) -> Result<Result<Answer, Refused>, Hold> {
+        let if_up = self.ask(ask, &safeguards.assume_up(look), now);
+        let if_down = Planner::new(Judge::new(look, &self.times, now, Rules::ALL)).answer(ask);
+        let hold = match (&if_up, &if_down) {
+            // With two unknown members, the request could remove the one that is up and keep the one that is down.
+            (_, Ok(Answer::Does(_))) if safeguards.unknown.len() > 1 => safeguards.unknown_hold(look),
+            (Ok(Answer::Does(one)), Ok(Answer::Does(other))) if one.step == other.step => {
+                safeguards.replication_hold(&one.step.change, look)
+            }
+            _ if if_up == if_down => None,
+            _ => safeguards.unknown_hold(look),
+        };
+        hold.map_or(Ok(if_down), Err)
     }
 
     /// The other voters that may go with a change: of one that nobody has asked for those that are due themselves, else all that are gone.

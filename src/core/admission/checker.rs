@@ -16,6 +16,7 @@
 mod instance;
 mod instances;
 mod numbers;
+mod safeguards;
 mod state;
 mod translation;
 mod world;

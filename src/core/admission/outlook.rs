@@ -23,7 +23,11 @@ pub struct Outlook {
 impl Judge<'_> {
     /// The first step that the rules allow, and the reasons of those who wait.
     pub(super) fn outlook(&self) -> Outlook {
-        let step = self.steps().into_iter().next();
+        self.outlook_for(self.steps().into_iter().next())
+    }
+
+    /// The outlook if `step` is the change that is made now.
+    pub(super) fn outlook_for(&self, step: Option<Step>) -> Outlook {
         let agents = self.look.agents.iter().map(|(node, agent)| (*node, agent));
         let waits = agents
             .filter(|(node, _)| !step.as_ref().is_some_and(|step| self.is_about(&step.change, *node)))

@@ -13,6 +13,14 @@ use crate::{
 };
 
 impl Machine {
+    /// Stops reporting the local server as either up or down, because the driver cannot determine its state.
+    pub fn server_is_unknown(&mut self, now: Instant) {
+        if self.server.is_up(now).is_some() {
+            self.review.mark_outdated();
+        }
+        self.server.note_unknown();
+    }
+
     /// Tells the other members of the cluster that is known here.
     pub(super) fn tell_news(&mut self, now: Instant) {
         let cluster = self.bootstrap.cluster();

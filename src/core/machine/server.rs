@@ -70,6 +70,14 @@ impl ServerBeside {
         self.is_silent = true;
     }
 
+    /// Records that the server's state cannot be determined: it is neither up nor down until its next heartbeat.
+    pub(super) fn note_unknown(&mut self) {
+        self.is_silent = false;
+        if let Some(last) = &mut self.last {
+            last.beats = false;
+        }
+    }
+
     /// True if it counts as running; `None` if it never spoke, or has not repeated what it said, and was not asked.
     pub(super) fn is_up(&self, now: Instant) -> Option<bool> {
         if self.is_silent {
@@ -107,6 +115,11 @@ mod tests {
         assert_eq!(server.is_up(now), Some(false), "asked, it gave no answer");
         server.note(ServerReport { once: true, ..report(true) }, now);
         assert_eq!(server.is_up(now), Some(false), "a word for once is that of another program");
+        server.note(report(true), now);
+        assert_eq!(server.is_up(now), Some(true));
+        server.note_silence();
+        server.note_unknown();
+        assert_eq!([server.is_up(now), server.is_up(now + UP_FOR * 2)], [None, None]);
         server.note(report(true), now);
         assert_eq!(server.is_up(now), Some(true));
     }

@@ -1,0 +1,106 @@
+//! Safeguards that hold back a membership change while a member's state is unknown or data is still being replicated.
+//!
+//! - A change is made only if the rules allow it both when the unknown members are up and when they are down.
+//! - A voter that may be running is not removed until replication is complete.
+
+use std::{collections::BTreeMap, fmt};
+
+use super::{
+    list::Seen,
+    look::Look,
+    step::{Change, Named},
+};
+use crate::bootstrap::ServerId;
+
+/// Observations that accompany a [`Look`] and can hold back a change. The default holds back nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Safeguards {
+    /// Members that could not be checked, each with the error. The look lists them as [`Seen::Down`].
+    pub unknown: BTreeMap<ServerId, String>,
+    /// Describes a missing replica, or the failure to check for one. `None` if replication is complete.
+    pub replication_pending: Option<String>,
+}
+
+/// The reason why a safeguard holds back a change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Hold {
+    /// The outcome depends on a member whose state is unknown.
+    MemberUnknown {
+        /// The member.
+        member: Named,
+        /// The error of the check.
+        error: String,
+    },
+    /// The change would remove a running voter before replication is complete.
+    ReplicationPending(String),
+}
+
+impl Safeguards {
+    /// Returns `look` as it would be if every unknown member were up.
+    pub fn assume_up(&self, look: &Look) -> Look {
+        let mut look = look.clone();
+        for (_, member) in look.list.members.iter_mut().filter(|(id, _)| self.unknown.contains_key(id)) {
+            member.seen = Seen::CaughtUp;
+        }
+        look
+    }
+
+    /// The hold that names the first unknown member.
+    pub(super) fn unknown_hold(&self, look: &Look) -> Option<Hold> {
+        self.unknown.iter().find_map(|(id, error)| {
+            let member = Named { id: id.clone(), name: look.list.members.get(id)?.name.clone() };
+            Some(Hold::MemberUnknown { member, error: error.clone() })
+        })
+    }
+
+    /// The hold for a change that removes a voter which may be running, while replication is pending.
+    pub(super) fn replication_hold(&self, change: &Change, look: &Look) -> Option<Hold> {
+        let (Change::Remove(removed, _) | Change::RemoveAndPromote { voter: removed, .. }) = change else {
+            return None;
+        };
+        let member = look.list.members.get(&removed.id)?;
+        let may_run = member.is_up() || self.unknown.contains_key(&removed.id);
+        self.replication_pending.clone().filter(|_| member.is_voter && may_run).map(Hold::ReplicationPending)
+    }
+}
+
+impl Hold {
+    /// The reason code in API responses.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::MemberUnknown { .. } => "member_unknown",
+            Self::ReplicationPending(_) => "replication_pending",
+        }
+    }
+
+    /// Describes the problem.
+    pub fn problem(&self) -> String {
+        match self {
+            Self::MemberUnknown { member, error } => format!("the state of {member} is unknown ({error})"),
+            Self::ReplicationPending(detail) => format!("replication is not complete ({detail})"),
+        }
+    }
+
+    /// Describes the fix.
+    pub fn remedy(&self) -> String {
+        match self {
+            Self::MemberUnknown { member, .. } => {
+                format!(
+                    "make sure that the agent on {member} is running, and fix what `chronik-agent voters` reports there"
+                )
+            }
+            Self::ReplicationPending(_) => {
+                "a running voter can be removed once it is; check the server's log if this persists"
+                    .to_owned()
+            }
+        }
+    }
+}
+
+impl fmt::Display for Hold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {}", self.problem(), self.remedy())
+    }
+}
