@@ -22,7 +22,6 @@ mod tls;
 mod url;
 mod zookeeper;
 
-pub(crate) use self::program::run as run_program;
 pub use self::{
     belonging::{Belonging, adopted},
     driver::{
@@ -31,9 +30,10 @@ pub use self::{
     },
     fault::{AskError, Fault},
     flag::ServerFlag,
-    health::{MemberHealth, Replication},
+    health::{LocalServerState, MemberHealth, Replication},
     kind::{DataWords, DefaultEndpoint, Facts, Kind, Recovery},
     seen::{Leader, Seen, SeenMember, SeenWait},
     tls::TlsFiles,
     url::{Schemes, Url},
 };
+pub(crate) use self::{health::ServerHealth, program::run as run_program};

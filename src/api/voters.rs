@@ -1,12 +1,36 @@
 //! The shapes of `/v1/voters`: the members of the servers' own group, and operators' wishes about them.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::founding::Leader;
-use crate::node::NodeId;
+use crate::{node::NodeId, servers::LocalServerState};
 
 /// `GET /v1/voters`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Voters")]
+#[non_exhaustive]
+pub struct VotersResponse {
+    /// The members.
+    #[serde(flatten)]
+    pub voters: Voters,
+    /// The state of the local server. Older agents omit it.
+    #[serde(default)]
+    pub state: Option<LocalServerState>,
+    /// Problems with the local server, each with its fix.
+    #[serde(default)]
+    pub troubles: Vec<String>,
+    /// Members that could not be checked, keyed by `member`, each with the error. Their `up` is false, but they are not down.
+    #[serde(default)]
+    pub unknown: BTreeMap<String, String>,
+    /// Describes a replica that is missing or behind; null if replication is complete.
+    #[serde(default)]
+    pub replication_pending: Option<String>,
+}
+
+/// The member list in `GET /v1/voters`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Voters {
     /// Grows with every change.

@@ -12,7 +12,10 @@ use super::{
     output::{Outcome, Output},
     voters,
 };
-use crate::api;
+use crate::{
+    api,
+    servers::{LocalServerState, ServerFlag},
+};
 
 /// The flags of `join`.
 #[derive(Debug, Args)]
@@ -80,7 +83,7 @@ pub(super) async fn leave(args: LeaveArgs, output: &mut Output<'_>) -> Result<Ou
 pub struct HealthArgs {
     #[command(flatten)]
     at: At,
-    /// Health only once the server votes, for an autoscaler that stops one host after the other
+    /// Also check the local server. Use this to pace a rolling change, not as a liveness probe
     #[arg(long = "for", value_enum)]
     what: Option<Healthy>,
 }
@@ -88,7 +91,7 @@ pub struct HealthArgs {
 /// A condition of health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Healthy {
-    /// The server beside the agent runs and votes.
+    /// The local server votes in the expected cluster, has a leader, and replication is complete.
     Vote,
 }
 
@@ -102,27 +105,40 @@ pub(super) async fn health(args: HealthArgs, output: &mut Output<'_>) -> Result<
     Ok(Outcome::Done)
 }
 
-/// Says whether the server votes: by the list that counts, and, where a driver asks it, only while it answers.
+/// Checks that the local server is a voter and, if the agent has a driver, that it is healthy.
 async fn votes(client: &Client, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let known = client.known().await?;
-    let myself: api::Myself = client.read_now("/v1/self").await?;
-    let is_voter = known.established && known.me.is_some_and(|me| me.voter);
-    let answers = myself.driver.is_none_or(|driver| driver.answers);
-    match (is_voter, answers) {
-        (true, true) => {
-            writeln!(output.out, "it votes")?;
-            Ok(Outcome::Done)
-        }
-        (true, false) => {
-            writeln!(output.err, "its server does not answer: see `chronik-agent self`")?;
-            Ok(Outcome::Failed)
-        }
-        (false, _) => {
-            writeln!(
-                output.err,
-                "it does not vote: see `chronik-agent bootstrap` and `chronik-agent voters`"
-            )?;
-            Ok(Outcome::Failed)
-        }
+    let info: api::Info = client.read_now("/v1/info").await?;
+    let mut problems = Vec::new();
+    if !(known.established && known.me.is_some_and(|me| me.voter)) {
+        problems
+            .push("it does not vote: see `chronik-agent bootstrap` and `chronik-agent voters`".to_owned());
     }
+    if info.config.server.is_some() {
+        problems.extend(server_problem(client.read_now("/v1/voters").await?));
+    }
+    if problems.is_empty() {
+        writeln!(output.out, "it votes")?;
+        return Ok(Outcome::Done);
+    }
+    writeln!(output.err, "{}", problems.join("\n"))?;
+    Ok(Outcome::Failed)
+}
+
+/// The reason why the local server is not a healthy member, if there is one.
+fn server_problem(response: api::voters::VotersResponse) -> Option<String> {
+    let voters = &response.voters;
+    if !voters.answers || response.state == Some(LocalServerState::WrongCluster) {
+        let cause = response.troubles.join("; ");
+        return Some(if cause.is_empty() {
+            "the server does not respond: see `chronik-agent self`".to_owned()
+        } else {
+            cause
+        });
+    }
+    // Hooks need not report a leader.
+    if voters.leader.is_none() && !matches!(voters.server.parse(), Ok(ServerFlag::Hooks(_))) {
+        return Some("the server has no leader: check that it can reach a majority of the voters".to_owned());
+    }
+    response.replication_pending.map(|detail| format!("replication is not complete: {detail}"))
 }

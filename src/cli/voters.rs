@@ -1,5 +1,7 @@
 //! `voters`: the members of the servers' own group, and the changes to them that a person may ask for.
 
+mod list;
+
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
@@ -10,10 +12,9 @@ use super::{
     consent::is_agreed,
     error::CliError,
     output::{Format, Outcome, Output},
-    table,
 };
 use crate::{
-    api::voters::{Member, RecoverRequest, VerdictName, Voters, WishAnswer, WishRequest},
+    api::voters::{RecoverRequest, VerdictName, Voters, WishAnswer, WishRequest},
     node::NodeId,
     servers::{Recovery, ServerFlag},
 };
@@ -87,59 +88,12 @@ struct WishArgs {
 
 pub(super) async fn run(args: VotersArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     match args.act {
-        None => list(&args.at.client()?, args.format, output).await,
+        None => list::run(&args.at.client()?, args.format, output).await,
         Some(Act::Add(args)) => carry_out("add", args, output).await,
         Some(Act::Remove(args)) => carry_out("remove", args, output).await,
         Some(Act::Replace(args)) => carry_out("replace", args, output).await,
         Some(Act::Recover(args)) => recover(args, output).await,
     }
-}
-
-async fn list(client: &Client, format: Format, output: &mut Output<'_>) -> Result<Outcome, CliError> {
-    match format {
-        Format::Json => {
-            output.out.write_all(&client.get("/v1/voters", Duration::ZERO).await?.body)?;
-        }
-        Format::Table => {
-            let (mut voters, until): (Voters, _) = (client.read_now("/v1/voters").await?, now() + LED_WITHIN);
-            // A server that has just been started is asked in a moment.
-            while voters.members.is_empty() && now() < until {
-                tokio::time::sleep(EVERY).await;
-                voters = client.read_now("/v1/voters").await?;
-            }
-            if voters.members.is_empty() {
-                writeln!(
-                    output.err,
-                    "the server of this agent has listed no member yet: `chronik-agent self` says why"
-                )?;
-                return Ok(Outcome::NothingMatched);
-            }
-            let heading = ["NAME", "VOTES", "SERVER", "ADDRESS", "MEMBER", "ID"].map(str::to_owned).to_vec();
-            let leader = voters.leader.as_ref().map(|leader| leader.member.as_str());
-            let row = |member: &Member| {
-                let state = match (leader == Some(member.member.as_str()), member.up) {
-                    (true, _) => "leads",
-                    (false, true) => "up",
-                    (false, false) => "down",
-                };
-                vec![
-                    member.name.clone(),
-                    if member.votes { "yes" } else { "no" }.to_owned(),
-                    state.to_owned(),
-                    member.address.clone().unwrap_or_else(|| "-".to_owned()),
-                    member.member.clone(),
-                    member.id.map_or_else(|| "-".to_owned(), |id| id.to_string()),
-                ]
-            };
-            let rows: Vec<Vec<String>> =
-                std::iter::once(heading).chain(voters.members.iter().map(row)).collect();
-            table::show(output, &rows)?;
-            for wait in &voters.waits {
-                writeln!(output.out, "{} waits: {}", wait.name, wait.message)?;
-            }
-        }
-    }
-    Ok(Outcome::Done)
 }
 
 /// Says what will be done, asks, and has one step made after the other, each by a plan of its own.
@@ -162,10 +116,7 @@ async fn carry_out(verb: &str, args: WishArgs, output: &mut Output<'_>) -> Resul
             Err(ClientError::Refused { status: 409, detail, .. })
                 if wish.verb == "replace" && now() < led_by =>
             {
-                if said != detail {
-                    writeln!(output.err, "waiting: {detail}")?;
-                    said = detail;
-                }
+                progress(format!("waiting: {detail}"), &mut said, output)?;
                 tokio::time::sleep(EVERY).await;
                 continue;
             }
@@ -186,21 +137,18 @@ async fn carry_out(verb: &str, args: WishArgs, output: &mut Output<'_>) -> Resul
                 }
                 match wish.say(Some(ticket)).await {
                     Ok(made) => {
-                        if said != made.text {
-                            writeln!(output.err, "{}", made.text)?;
-                            said.clone_from(&made.text);
-                        }
+                        progress(made.text.clone(), &mut said, output)?;
                         wish.follow(made);
+                    }
+                    Err(ClientError::Refused { status: 409, detail, .. }) => {
+                        progress(format!("waiting: {detail}"), &mut said, output)?;
                     }
                     Err(error) if is_passing(&error) => {}
                     Err(error) => return refused(error, output),
                 }
             }
             (VerdictName::Plan | VerdictName::Made | VerdictName::Waits, _) => {
-                if said != answer.text {
-                    writeln!(output.err, "waiting: {}", answer.text)?;
-                    said = answer.text;
-                }
+                progress(format!("waiting: {}", answer.text), &mut said, output)?;
             }
         }
         if now() >= until {
@@ -213,6 +161,15 @@ async fn carry_out(verb: &str, args: WishArgs, output: &mut Output<'_>) -> Resul
         }
         tokio::time::sleep(EVERY).await;
     }
+}
+
+/// Prints a progress line unless it repeats the previous one.
+fn progress(line: String, previous: &mut String, output: &mut Output<'_>) -> Result<(), CliError> {
+    if line != *previous {
+        writeln!(output.err, "{line}")?;
+        *previous = line;
+    }
+    Ok(())
 }
 
 /// The way in which the server of this answer goes on alone.

@@ -205,7 +205,8 @@ impl Agent {
         let (reporter, wishes) = mpsc::channel(talks::QUEUE);
         let outputs = Outputs { key_changes, reporter };
         let (core, snapshots) = Core::new(machine, state, inputs, Arc::new(about), reports, outputs, new_key);
-        let handle = Handle::new(snapshots, commands);
+        let mut handle = Handle::new(snapshots, commands);
+        handle.server_health = core.server_health();
         Ok(Self {
             configuration,
             core: Box::new(core),

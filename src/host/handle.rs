@@ -15,7 +15,7 @@ use crate::{
         ReportRefused, ResetRefused, ResolveRefused, ServerId, ServerReport, VouchRefused,
     },
     node::{NodeId, PersonName},
-    servers::Seen,
+    servers::{Seen, ServerHealth},
     snapshot::Snapshot,
     wire::{KeyChange, Keyring, MemberKeys},
 };
@@ -180,12 +180,14 @@ pub struct JoinOutcome {
 pub struct Handle {
     snapshots: watch::Receiver<Arc<Snapshot>>,
     commands: mpsc::Sender<Command>,
+    /// Written by the reporter before each [`Command::See`].
+    pub(crate) server_health: watch::Sender<ServerHealth>,
 }
 
 impl Handle {
     /// A handle on the agent that publishes these snapshots and takes these commands.
     pub fn new(snapshots: watch::Receiver<Arc<Snapshot>>, commands: mpsc::Sender<Command>) -> Self {
-        Self { snapshots, commands }
+        Self { snapshots, commands, server_health: watch::Sender::default() }
     }
 
     /// The latest snapshot.

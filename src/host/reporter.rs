@@ -6,7 +6,10 @@ mod changing;
 mod complaint;
 mod list;
 mod newcomers;
+mod refusals;
+mod replication;
 mod sight;
+mod verify;
 mod wishes;
 
 use std::{
@@ -20,6 +23,7 @@ use self::{
     changing::{Changing, Members},
     complaint::Complaint,
     list::List,
+    verify::Verifier,
 };
 pub(crate) use self::{
     sight::Policy,
@@ -31,7 +35,7 @@ use crate::{
     council::{Granted, Verdict},
     handle::{Handle, NotDone, Stopped},
     node::{ClusterName, Endpoints},
-    servers::{Answer, AskError, Belonging, Driver, Fault, Leader, Seen},
+    servers::{Answer, AskError, Belonging, Driver, Fault, Leader, LocalServerState, Seen, ServerHealth},
     snapshot::Snapshot,
 };
 
@@ -123,7 +127,9 @@ impl Reporter {
 
     async fn ask(&self) -> Result<Answer, AskError> {
         let late = |_| Err(self.error(Fault::Silent(ANSWER_WITHIN)));
-        let mut answer = tokio::time::timeout(ANSWER_WITHIN, self.driver.ask()).await.unwrap_or_else(late)?;
+        let known: Vec<_> = self.handle.snapshot().founding.holders.keys().cloned().collect();
+        let mut answer =
+            tokio::time::timeout(ANSWER_WITHIN, self.driver.ask_among(&known)).await.unwrap_or_else(late)?;
         let snapshot = self.handle.snapshot();
         self.driver.recognise(&mut answer, &mut snapshot.founding.holders.keys());
         Ok(list::with_addresses(self.driver.kind(), answer, &snapshot))
@@ -133,17 +139,27 @@ impl Reporter {
         let asked = self.ask().await;
         let snapshot = self.handle.snapshot();
         match asked {
-            Ok(answer) => match self.stranger(&answer, &snapshot) {
-                Some(trouble) => self.fail(trouble, true).await,
+            Ok(answer) => match self.verifier(&answer, &snapshot).rejection() {
+                Some((state, trouble)) => self.fail(state, trouble, true).await,
                 None => self.take(answer, &snapshot).await,
             },
+            Err(error) if error.fault.is_inconclusive() => {
+                let trouble =
+                    format!("{} at {error}; until then its state is unknown", self.driver.kind().word());
+                self.fail(LocalServerState::Unknown, trouble, true).await
+            }
             Err(error) => {
                 // Until it was started once, and while it is started again, nobody need be told.
                 let is_established =
                     snapshot.founding.cluster.as_ref().is_some_and(|cluster| cluster.established);
                 let is_expected = is_established && self.failures + 1 >= SILENT_AFTER;
                 let is_news = is_expected || !matches!(error.fault, Fault::Unreachable(_));
-                self.fail(format!("{} at {error}", self.driver.kind().word()), is_news).await
+                self.fail(
+                    LocalServerState::Down,
+                    format!("{} at {error}", self.driver.kind().word()),
+                    is_news,
+                )
+                .await
             }
         }
     }
@@ -152,59 +168,32 @@ impl Reporter {
         AskError { place: self.driver.place(), path: String::new(), fault }
     }
 
-    /// Nothing that the server failed to say changes anything, except that it is silent.
-    async fn fail(&mut self, trouble: String, is_news: bool) -> Result<(), Stopped> {
-        self.failures = self.failures.saturating_add(1);
+    /// Records a poll without a usable answer. Only conclusive failures count towards reporting the server as down.
+    async fn fail(&mut self, state: LocalServerState, trouble: String, is_news: bool) -> Result<(), Stopped> {
+        self.failures = if state == LocalServerState::Unknown { 0 } else { self.failures.saturating_add(1) };
         self.differing = 0;
         self.changing.is_under_way = false;
         self.complaint.make(&trouble, is_news, now());
         let seen = Seen { answers: false, leader: None, troubles: vec![trouble], ..self.seen.clone() };
-        self.see(seen, None).await
+        self.see(seen, ServerHealth { state, ..ServerHealth::default() }, None).await
     }
 
-    async fn see(&mut self, seen: Seen, list: Option<EstablishedReport>) -> Result<(), Stopped> {
-        self.seen.update(seen);
-        let is_silent = self.failures >= SILENT_AFTER;
+    async fn see(
+        &mut self,
+        seen: Seen,
+        health: ServerHealth,
+        list: Option<EstablishedReport>,
+    ) -> Result<(), Stopped> {
+        let health_changed = self.handle.server_health.send_replace(health.clone()) != health;
+        if !self.seen.update(seen) && health_changed {
+            self.seen.index += 1;
+        }
+        let is_silent = self.failures >= SILENT_AFTER || health.state == LocalServerState::WrongCluster;
         self.handle.see(self.seen.clone(), is_silent, list).await
     }
 
-    /// The trouble, if the server that answers does not prove to be the one beside this agent: by its address for the other
-    /// members, which this agent announces, or by its data, which this agent has reported before.
-    fn stranger(&self, answer: &Answer, snapshot: &Snapshot) -> Option<String> {
-        let (kind, url) = (self.driver.kind(), self.driver.place());
-        let about = &snapshot.about;
-        let holder =
-            answer.identity.server_id(kind).and_then(|id| snapshot.founding.holders.get(&id).copied());
-        let me = answer.members.iter().find(|member| member.member == answer.identity.member);
-        let addresses = me.map(|me| me.addresses.as_slice()).unwrap_or_default();
-        let is_announced = |announced: &String| addresses.contains(announced);
-        let is_mine = self.own.values().any(is_announced);
-        if is_mine || holder == Some(about.id) {
-            return None;
-        }
-        let others = snapshot.membership.active().filter(|member| member.id != about.id);
-        let other = others
-            .into_iter()
-            .find(|other| holder == Some(other.id) || other.endpoints.values().any(is_announced));
-        Some(match other {
-            None if addresses.is_empty() => format!(
-                "{} at {url} is member {}, of which no agent knows: start it with the number that its agent has, or say with \
-                 --server where the one beside this agent is asked",
-                kind.word(),
-                answer.identity.member
-            ),
-            Some(other) => format!(
-                "{} at {url} is the server beside {}: say with --server where the one beside this agent is asked",
-                kind.word(),
-                other.name
-            ),
-            None => format!(
-                "{} at {url} has the address {} for other members, which this agent does not announce: announce it with \
-                 --endpoint, or say with --server where the one beside this agent is asked",
-                kind.word(),
-                addresses[0]
-            ),
-        })
+    fn verifier<'a>(&'a self, answer: &'a Answer, snapshot: &'a Snapshot) -> Verifier<'a> {
+        Verifier { driver: &*self.driver, own: &self.own, answer, snapshot }
     }
 
     async fn take(&mut self, answer: Answer, snapshot: &Arc<Snapshot>) -> Result<(), Stopped> {
@@ -212,24 +201,7 @@ impl Reporter {
         let kind = self.driver.kind();
         let cluster = snapshot.founding.cluster.as_ref();
         let belonging = Belonging::of(&*self.driver, &self.name, &answer.identity, cluster);
-        let last = snapshot.founding.server.as_ref();
-        let me = answer.members.iter().find(|member| member.member == answer.identity.member);
-        let is_numbered = me.is_some_and(|me| me.number.is_some());
-        // A number says nothing of the data: that has the id that `exec` keeps beside it.
-        let kept = last.map(|last| &last.report).filter(|_| kind.facts().data.is_none() && is_numbered);
-        let server_id = kept.map(|kept| kept.server_id.clone()).or_else(|| answer.identity.server_id(kind));
-        if let Some(server_id) = server_id {
-            let cluster_id = belonging.proven();
-            if last.is_some_and(|last| last.excludes(&server_id)) {
-                // The one that ran here is gone: another one answers in its place.
-                self.handle.see(self.seen.clone(), true, None).await?;
-            }
-            // `exec` compares it with the end of the log, and so finds out data that was replaced by a backup.
-            let applied = answer.index.filter(|_| kind.facts().data.is_some());
-            let starts = kept.and_then(|kept| kept.starts).or(applied);
-            let report = ServerReport::running(server_id, cluster_id, starts);
-            self.handle.attest(report).await?;
-        }
+        self.attest(&answer, belonging, snapshot).await?;
         let mut troubles = answer.troubles.clone();
         let list = List::of(kind, &answer, snapshot);
         let mut differing = None;
@@ -249,9 +221,7 @@ impl Reporter {
                 members = self.changing.admit(&answer, cluster).await?;
                 troubles.extend(self.changing.trouble());
             }
-            (_, cluster) => {
-                troubles.extend(cluster.and_then(|cluster| self.doubt(belonging, &answer, cluster)))
-            }
+            _ => troubles.extend(self.verifier(&answer, snapshot).cluster_mismatch()),
         }
         match troubles.first() {
             Some(trouble) => self.complaint.make(trouble, true, now()),
@@ -277,25 +247,45 @@ impl Reporter {
             troubles,
             ..self.seen.clone()
         };
-        self.see(seen, differing).await
+        let is_foreign = matches!(belonging, Belonging::Other(_));
+        let state = if is_foreign { LocalServerState::WrongCluster } else { LocalServerState::Up };
+        let Members { unknown, replication_pending, .. } = members;
+        self.see(seen, ServerHealth { state, unknown, replication_pending }, differing).await
     }
 
-    /// The trouble with a server that is not proven to be of the cluster that is known here.
-    fn doubt(&self, belonging: Belonging, answer: &Answer, cluster: &Cluster) -> Option<String> {
-        let (kind, place) = (self.driver.kind().word(), self.driver.place());
-        match belonging {
-            Belonging::Same(_) => None,
-            Belonging::Open => Some(format!(
-                "{kind} at {place} does not prove that it is of cluster {}: start it by `chronik-agent exec`, or report it with \
-                 `chronik-agent bootstrap complete`",
-                cluster.id
-            )),
-            Belonging::Other(_) => Some(format!(
-                "{kind} at {place} is of its own cluster {}, and not of {}: give it an empty data directory and start it by \
-                 `chronik-agent exec`, or say with --server where the one beside this agent is asked",
-                answer.identity.group, cluster.id
-            )),
+    /// Reports the server's identity and progress to the bootstrap state machine.
+    async fn attest(
+        &self,
+        answer: &Answer,
+        belonging: Belonging,
+        snapshot: &Snapshot,
+    ) -> Result<(), Stopped> {
+        let kind = self.driver.kind();
+        let last = snapshot.founding.server.as_ref();
+        let me = answer.members.iter().find(|member| member.member == answer.identity.member);
+        let is_numbered = me.is_some_and(|me| me.number.is_some());
+        // A number says nothing of the data: that has the id that `exec` keeps beside it.
+        let kept = last.map(|last| &last.report).filter(|_| kind.facts().data.is_none() && is_numbered);
+        let server_id = kept.map(|kept| kept.server_id.clone()).or_else(|| answer.identity.server_id(kind));
+        if let Some(server_id) = server_id {
+            let cluster_id = belonging.proven();
+            // A server in the wrong cluster is reported once. A repeated report is a heartbeat, and would count for the quorum.
+            let is_reported =
+                last.is_some_and(|it| it.report.server_id == server_id && it.report.cluster_id == cluster_id);
+            if is_reported && matches!(belonging, Belonging::Other(_)) {
+                return Ok(());
+            }
+            if last.is_some_and(|last| last.excludes(&server_id)) {
+                // The one that ran here is gone: another one answers in its place.
+                self.handle.see(self.seen.clone(), true, None).await?;
+            }
+            // `exec` compares it with the end of the log, and so finds out data that was replaced by a backup.
+            let applied = answer.index.filter(|_| kind.facts().data.is_some());
+            let starts = kept.and_then(|kept| kept.starts).or(applied);
+            let report = ServerReport::running(server_id, cluster_id, starts);
+            self.handle.attest(report).await?;
         }
+        Ok(())
     }
 
     /// True if the list says what this agent has not reported, or is not the one that counts: a wrong one is refuted by those
@@ -316,7 +306,7 @@ impl Reporter {
         let kind = self.driver.kind().word();
         let answer = self.ask().await.map_err(|error| waits(format!("{kind} at {error}")))?;
         let snapshot = self.handle.snapshot();
-        if let Some(trouble) = self.stranger(&answer, &snapshot) {
+        if let Some((_, trouble)) = self.verifier(&answer, &snapshot).rejection() {
             return Err(refused(trouble));
         }
         if answer.leader.as_ref() != Some(&answer.identity.member) {

@@ -108,7 +108,7 @@ fn voters() -> Vec<Route> {
             "the members of the servers' own group, where --server is set, and who waits to be one",
             voters::get,
         )
-        .answers::<api::voters::Voters>()
+        .answers::<api::voters::VotersResponse>()
         .polls(),
         post(
             "/v1/voters/add",
@@ -137,7 +137,7 @@ fn voters() -> Vec<Route> {
             voters::recover,
         )
         .takes::<api::voters::RecoverRequest>()
-        .answers::<api::voters::Voters>(),
+        .answers::<api::voters::VotersResponse>(),
     ]
 }
 

@@ -20,11 +20,13 @@ use super::{
     state::Api,
 };
 use crate::{
-    api::voters::{Member, RecoverRequest, VerdictName, Voters, Wait, WishAnswer, WishRequest},
+    api::voters::{
+        Member, RecoverRequest, VerdictName, Voters, VotersResponse, Wait, WishAnswer, WishRequest,
+    },
     bootstrap::{Cluster, ClusterId, Voter},
     council::{Outcome, Verb, Verdict},
     node::{NodeId, NodeName},
-    servers::Seen,
+    servers::{LocalServerState, Seen, ServerHealth},
     snapshot::Snapshot,
 };
 
@@ -41,7 +43,7 @@ fn index(snapshot: &Snapshot) -> u64 {
 pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
     let query = Query::of(&uri, &[])?;
     let snapshot = api.snapshot(&query, index).await?;
-    let body = json(&voters(&snapshot)?);
+    let body = json(&voters(&api, &snapshot)?);
     Ok(Answer::new(&snapshot, index(&snapshot), body).to_client(&headers))
 }
 
@@ -79,7 +81,7 @@ pub(super) async fn recover(
 }
 
 fn get_now(api: &Api) -> Result<Response, Problem> {
-    Ok(done(json(&voters(&api.handle.snapshot())?)))
+    Ok(done(json(&voters(api, &api.handle.snapshot())?)))
 }
 
 /// The cluster, if its majority is lost as far as this agent can see, and its server is the one to keep.
@@ -95,6 +97,9 @@ fn recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -> Resu
     }
     let cluster = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.established);
     let cluster = cluster.ok_or("no cluster is established here: see `chronik-agent bootstrap`")?;
+    if let Some(problem) = unknown_state(api, seen) {
+        return Err(format!("cannot tell whether the quorum is lost: {problem}"));
+    }
     if let Some(leader) = &seen.leader {
         let leader = leader.name.as_ref().map_or(leader.member.as_str(), NodeName::as_str);
         return Err(format!(
@@ -122,9 +127,17 @@ fn recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -> Resu
     ))
 }
 
+/// Describes why the local server's state is unknown, if it is.
+fn unknown_state(api: &Api, seen: &Seen) -> Option<String> {
+    let is_unknown = api.handle.server_health.borrow().state == LocalServerState::Unknown;
+    is_unknown.then(|| {
+        seen.troubles.first().map_or("the server has not been polled yet; retry", String::as_str).to_owned()
+    })
+}
+
 /// Takes a wish to the agent beside the leader.
 async fn wish(api: &Api, verb: Verb, request: WishRequest) -> Result<Response, Problem> {
-    let (leader, name) = leader(&api.handle.snapshot())?;
+    let (leader, name) = leader(api, &api.handle.snapshot())?;
     let asked = api.handle.wish(leader, (verb, request.node), request.ticket);
     let silent = |_| {
         let detail = format!(
@@ -153,7 +166,7 @@ fn seen(snapshot: &Snapshot) -> Result<&Seen, Problem> {
 
 /// The agent beside the leader, with its name: by the server here, else by the word that it has said about it. Nobody knows one while
 /// the servers elect another.
-fn leader(snapshot: &Snapshot) -> Result<(NodeId, String), Problem> {
+fn leader(api: &Api, snapshot: &Snapshot) -> Result<(NodeId, String), Problem> {
     let seen = seen(snapshot)?;
     let by_server = seen.leader.as_ref().and_then(|leader| leader.id);
     let leader = by_server.or(snapshot.founding.admits).map(|id| {
@@ -162,14 +175,14 @@ fn leader(snapshot: &Snapshot) -> Result<(NodeId, String), Problem> {
     });
     leader.ok_or_else(|| {
         let server = &seen.server;
-        let detail = format!(
+        let detail = unknown_state(api, seen).unwrap_or_else(|| format!(
             "{server} names no leader that has an agent: start a majority of the voters, each with its agent"
-        );
+        ));
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
     })
 }
 
-fn voters(snapshot: &Snapshot) -> Result<Voters, Problem> {
+fn voters(api: &Api, snapshot: &Snapshot) -> Result<VotersResponse, Problem> {
     let seen = seen(snapshot)?;
     // Others may have reported a newer list than this server has shown so far: a vote that they tell of is one.
     let is_newer = |cluster: &&Cluster| seen.applied.is_some_and(|applied| cluster.config_index > applied);
@@ -189,12 +202,20 @@ fn voters(snapshot: &Snapshot) -> Result<Voters, Problem> {
         code: wait.code.to_owned(),
         message: wait.message.clone(),
     });
-    Ok(Voters {
+    let voters = Voters {
         index: seen.index,
         server: seen.server.clone(),
         answers: seen.answers,
         leader: founding::driver(seen).leader,
         members: members.collect(),
         waits: waits.collect(),
+    };
+    let ServerHealth { state, unknown, replication_pending } = api.handle.server_health.borrow().clone();
+    Ok(VotersResponse {
+        voters,
+        state: Some(state),
+        troubles: seen.troubles.clone(),
+        unknown,
+        replication_pending,
     })
 }

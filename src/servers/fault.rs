@@ -71,7 +71,10 @@ impl Fault {
     /// True if the failure says nothing about the server's health: something is listening, but the agent cannot authenticate,
     /// complete the TLS handshake or understand the reply. Such a server is neither up nor down.
     pub fn is_inconclusive(&self) -> bool {
-        !matches!(self, Self::Unreachable(_) | Self::Silent(_) | Self::Broken(_) | Self::Leaderless)
+        !matches!(
+            self,
+            Self::Unreachable(_) | Self::Silent(_) | Self::Broken(_) | Self::Leaderless | Self::Program(_)
+        )
     }
 
     /// A refusal in the server's own words.

@@ -2,6 +2,35 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The result of the latest poll of the local server.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum LocalServerState {
+    /// The server responds.
+    Up,
+    /// The server is unreachable, unresponsive or not serving.
+    Down,
+    /// The server is running in a different cluster from the one it was told to be in.
+    WrongCluster,
+    /// The agent cannot tell: authentication or TLS failed, the reply was not recognised, or there has been no poll yet.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+/// The health findings that accompany [`Seen`](super::Seen).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ServerHealth {
+    pub(crate) state: LocalServerState,
+    /// Members that could not be checked, each with the error.
+    pub(crate) unknown: BTreeMap<String, String>,
+    pub(crate) replication_pending: Option<String>,
+}
+
 /// Liveness of a cluster's members, keyed by [`ServerMember::member`](super::ServerMember::member).
 ///
 /// A member that is in neither collection is down.

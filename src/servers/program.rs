@@ -15,6 +15,9 @@ const MOST_WORDS: usize = 4 << 10;
 /// Characters of that line.
 const WORDS_SHOWN: usize = 200;
 
+/// Exit codes that say nothing about the server: `EX_NOPERM`, and a shell's "not executable" and "not found".
+const INCONCLUSIVE_CODES: [i32; 3] = [77, 126, 127];
+
 /// The end of a program that did not do its work.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
@@ -24,7 +27,10 @@ pub(crate) enum Failure {
     /// It wrote too much.
     #[error("it wrote more than {0} bytes, and was killed")]
     TooLong(usize),
-    /// It ended with an error, or did not start.
+    /// It could not be started, or exited with one of [`INCONCLUSIVE_CODES`].
+    #[error("{0}")]
+    Inconclusive(String),
+    /// It exited with another error.
     #[error("{0}")]
     Failed(String),
 }
@@ -34,6 +40,7 @@ impl From<Failure> for Fault {
         match failure {
             Failure::Late(within) => Self::Silent(within),
             Failure::TooLong(most) => Self::TooLong(most),
+            Failure::Inconclusive(why) => Self::NotUnderstood(why),
             Failure::Failed(why) => Self::Program(why),
         }
     }
@@ -68,7 +75,7 @@ pub(crate) async fn run(
         .process_group(0)
         .kill_on_drop(true)
         .spawn()
-        .map_err(|error| Failure::Failed(error.to_string()))?;
+        .map_err(|error| Failure::Inconclusive(error.to_string()))?;
     let id = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
     let mut group = Group { child, id };
     let ended = tokio::time::timeout(within, end_of(&mut group.child, input, most)).await;
@@ -90,7 +97,9 @@ async fn end_of(child: &mut Child, input: &[u8], most: usize) -> Result<Vec<u8>,
     let words = String::from_utf8_lossy(&words);
     let last = words.lines().last().unwrap_or_default().chars().filter(|char| !char.is_control());
     let last: String = last.take(WORDS_SHOWN).collect();
-    Err(Failure::Failed(if last.is_empty() { status.to_string() } else { format!("{status}: {last}") }))
+    let why = if last.is_empty() { status.to_string() } else { format!("{status}: {last}") };
+    let is_inconclusive = status.code().is_some_and(|code| INCONCLUSIVE_CODES.contains(&code));
+    Err(if is_inconclusive { Failure::Inconclusive(why) } else { Failure::Failed(why) })
 }
 
 /// All that is written, which is `most` bytes at most.

@@ -86,15 +86,6 @@ impl Site {
         }
     }
 
-    /// The page's commands for five founders.
-    pub(super) fn of_five(mut self) -> Self {
-        let before = self.commands[0].clone();
-        self.commands[0] = before.replace("--bootstrap-expect 3", "--bootstrap-expect 5");
-        assert_ne!(self.commands[0], before);
-        self.addrs = cluster::addrs(5).0;
-        self
-    }
-
     /// Further words for `exec`, and for the server that it starts.
     #[cfg(feature = "tls")]
     pub(super) fn add(&mut self, exec: &[&str], server: &[&str]) {

@@ -15,7 +15,7 @@ use crate::{
     machine::{Machine, Seed},
     membership::Membership,
     retry_join::Update,
-    servers::Seen,
+    servers::{Seen, ServerHealth},
     snapshot::{About, Discovery, ProviderReport, Snapshot, Writes},
 };
 
@@ -32,6 +32,8 @@ pub(super) struct Publisher {
     discovery: Arc<Discovery>,
     /// The server beside the agent, if a driver asks it.
     server: Option<Arc<Seen>>,
+    /// Published on its own channel because [`Snapshot`] is a public struct that cannot gain fields.
+    pub(super) server_health: watch::Sender<ServerHealth>,
     snapshots: watch::Sender<Arc<Snapshot>>,
     noticing: Noticing,
     lasting: Lasting,
@@ -51,7 +53,11 @@ impl Publisher {
         let noticing = Noticing::new(&first);
         let (snapshots, seen) = watch::channel(first);
         let lasting = Lasting::default();
-        (Self { about, discovery, server: None, snapshots, noticing, lasting, refresh_at }, seen)
+        let server_health = watch::Sender::default();
+        (
+            Self { about, discovery, server: None, server_health, snapshots, noticing, lasting, refresh_at },
+            seen,
+        )
     }
 
     /// The time at which the task has to wake for a refresh.

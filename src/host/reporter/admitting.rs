@@ -8,8 +8,8 @@ use std::{
 use super::sight::{Beholder, Facts, Policy};
 use crate::{
     admission::{
-        Admission, Agent, Answer as Asked, Ask, Beside, Change, Life, Listed, Look, Named, Newcomer, Outlook,
-        Then, Wait,
+        Admission, Agent, Answer as Asked, Ask, Beside, Change, Hold, Life, Listed, Look, Named, Newcomer,
+        Outlook, Safeguards, Then, Wait,
     },
     bootstrap::{Admittance, ClusterId, Held, ServerId, Voter, VoterName},
     council::{Granted, Verb, Verdict},
@@ -49,8 +49,13 @@ impl Admitting {
         self.admission.gone_beside(change, look, now)
     }
 
-    pub(super) fn judge(&mut self, look: &Look, now: Instant) -> Outlook {
-        self.admission.handle_look(look, now)
+    pub(super) fn judge(
+        &mut self,
+        look: &Look,
+        safeguards: &Safeguards,
+        now: Instant,
+    ) -> (Outlook, BTreeMap<NodeId, Hold>) {
+        self.admission.reconcile(look, safeguards, now)
     }
 
     /// Judges an operator's wish; returns the change to make now, if it does anything, with what it is answered.
@@ -58,6 +63,7 @@ impl Admitting {
         &mut self,
         (verb, node): (Verb, &str),
         look: &Look,
+        safeguards: &Safeguards,
         now: Instant,
     ) -> (Option<Change>, Granted) {
         let granted = |verdict, text: String| (None, Granted { verdict, text, newcomer: None });
@@ -65,7 +71,13 @@ impl Admitting {
             Ok(ask) => ask,
             Err(refused) => return (None, refused),
         };
-        match self.admission.ask(&ask, look, now) {
+        let answer = match self.admission.request(&ask, look, safeguards, now) {
+            Ok(answer) => answer,
+            // Replication finishes without an operator, so the command waits for it.
+            Err(hold @ Hold::ReplicationPending(_)) => return granted(Verdict::Waits, hold.to_string()),
+            Err(hold) => return granted(Verdict::Refused, hold.to_string()),
+        };
+        match answer {
             Err(refused) => granted(Verdict::Refused, refused.to_string()),
             Ok(Asked::Done) => granted(Verdict::Done, "it is as it was asked for".to_owned()),
             Ok(Asked::Waits(wait)) => granted(Verdict::Waits, wait.sentence()),
@@ -137,8 +149,7 @@ pub(super) fn member_change(
     agents: &Membership,
     gone: &BTreeSet<ServerId>,
 ) -> Option<MemberChange> {
-    let name = |id: &ServerId| id.to_string().rsplit('/').next().unwrap_or_default().to_owned();
-    let member = |named: &Named| name(&named.id);
+    let member = |named: &Named| member_name(&named.id);
     let admit = |newcomer: &Newcomer, votes| {
         Some(MemberChange::Admit {
             name: newcomer.name.clone(),
@@ -153,7 +164,7 @@ pub(super) fn member_change(
         Change::AdmitVoter(newcomer) => admit(newcomer, true),
         Change::Promote(named) => Some(MemberChange::Promote { member: member(named) }),
         Change::Remove(named, _) => {
-            Some(MemberChange::Remove { member: member(named), gone: gone.iter().map(name).collect() })
+            Some(MemberChange::Remove { member: member(named), gone: gone.iter().map(member_name).collect() })
         }
         Change::UpdateAddress { member: named, address } => {
             Some(MemberChange::Move { member: member(named), address: address.clone() })
@@ -164,11 +175,16 @@ pub(super) fn member_change(
     }
 }
 
+/// The server's own name for a member.
+pub(super) fn member_name(id: &ServerId) -> String {
+    id.to_string().rsplit('/').next().unwrap_or_default().to_owned()
+}
+
 /// The word for each agent whose server is no voter that runs.
 pub(super) fn words(
     (id, endpoint): (ClusterId, Option<EndpointName>),
     look: &Look,
-    outlook: &Outlook,
+    (outlook, holds): (&Outlook, &BTreeMap<NodeId, Hold>),
     me: NodeId,
 ) -> Vec<(NodeId, Admittance)> {
     // The one that leads comes first: newcomers of some kinds follow it.
@@ -178,7 +194,8 @@ pub(super) fn words(
         first.into_iter().chain(others).map(|member| voter(member, endpoint.as_ref())).collect();
     let word = |(node, agent): (&NodeId, &Agent)| {
         let listed = look.list.members.values().find(|member| member.node == Some(*node));
-        let wait = outlook.waits.get(node).map(held);
+        let hold = holds.get(node).map(|hold| held_for(&hold.problem(), hold.remedy()));
+        let wait = hold.or_else(|| outlook.waits.get(node).map(held));
         // One that has run and is blank has lost what others count on.
         let has_begun = agent.server == Beside::Begun;
         let is_listed = listed.is_some_and(|it| has_begun || it.has_run != Some(true));
@@ -200,6 +217,13 @@ fn voter(member: &Listed, endpoint: Option<&EndpointName>) -> Voter {
     }
 }
 
+/// A reason to wait that quotes a server's error. The text is cut to what agents accept: 512 bytes without control characters.
+pub(super) fn held_for(problem: &str, remedy: String) -> Held {
+    let mut problem = problem.replace(char::is_control, " ");
+    problem.truncate(problem.floor_char_boundary(512));
+    Held::Other(problem, remedy)
+}
+
 /// A reason to wait as it is told.
 fn held(wait: &Wait) -> Held {
     if let Wait::VoterToReplace { voter, .. } = wait {
@@ -217,11 +241,16 @@ fn held(wait: &Wait) -> Held {
 }
 
 /// Those that wait, for readers.
-pub(super) fn waiting(look: &Look, waits: &BTreeMap<NodeId, Wait>) -> Vec<SeenWait> {
-    let wait = |(node, wait): (&NodeId, &Wait)| {
-        let name = look.agents.get(node).map(|agent| agent.name.clone()).unwrap_or_default();
-        let message = wait.clone().without_times().to_string();
-        SeenWait { id: *node, name, code: wait.code(), message }
+pub(super) fn waiting(
+    look: &Look,
+    waits: &BTreeMap<NodeId, Wait>,
+    holds: &BTreeMap<NodeId, Hold>,
+) -> Vec<SeenWait> {
+    let waits = waits.iter().map(|(id, wait)| (*id, wait.code(), wait.clone().without_times().to_string()));
+    let holds = holds.iter().map(|(id, hold)| (*id, hold.code(), hold.to_string()));
+    let named = |(id, code, message)| {
+        let name = look.agents.get(&id).map(|agent| agent.name.clone()).unwrap_or_default();
+        SeenWait { id, name, code, message }
     };
-    waits.iter().map(wait).collect()
+    waits.chain(holds).map(named).collect()
 }

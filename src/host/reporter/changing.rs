@@ -1,62 +1,41 @@
 //! Changes of the members: each is made at the leader, by a look of its own, and one that the server refuses is forgotten.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Instant,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use super::{
-    admitting::{self, Admitting, member_change},
+    admitting::{self, Admitting, member_change, member_name},
     list,
     newcomers::Newcomers,
+    refusals::Refusals,
+    replication::ReplicationMonitor,
     sight::{Facts, Policy},
     wishes::Wished,
 };
 use crate::{
-    admission::{Change, Kind as Ability, Listed, Look, Outlook, Seen},
-    bootstrap::{Admittance, Cluster, EstablishedReport, Held, ServerId, VoterRef, VoterReport},
+    admission::{Change, Kind as Ability, Listed, Look, Safeguards, Seen},
+    bootstrap::{Admittance, Cluster, EstablishedReport, ServerId, VoterRef, VoterReport},
     choice::Choice as _,
-    council::{Granted, Verdict},
+    council::{Account, Granted, Verdict},
     handle::{CouncilCommand, Handle, NotDone, Stopped},
-    node::{EndpointName, Endpoints},
-    servers::{Answer, AskError, Driver, Fault, SeenMember, SeenWait},
+    node::{EndpointName, Endpoints, NodeId},
+    servers::{Answer, AskError, Driver, Fault, Kind, MemberHealth, SeenMember, SeenWait},
     snapshot::Snapshot,
 };
-
-/// Refusals of one change in a row after which it is told: etcd refuses each within five seconds after a member has come or gone.
-const TOLD_AFTER: u32 = 20;
 
 /// The members for readers.
 #[derive(Debug, Default)]
 pub(super) struct Members {
     pub(super) listed: Vec<SeenMember>,
     pub(super) waits: Vec<SeenWait>,
+    pub(super) unknown: BTreeMap<String, String>,
+    pub(super) replication_pending: Option<String>,
 }
 
-/// A change that the server refuses again and again.
-#[derive(Debug, Default)]
-pub(super) struct Failing {
-    change: String,
-    times: u32,
-    error: String,
-    /// True if it is refused until somebody does something about it.
-    is_final: bool,
-}
-
-impl Failing {
-    fn note(&mut self, change: &Change, error: &AskError) {
-        let change = change.to_string();
-        self.times = if change == self.change { self.times.saturating_add(1) } else { 1 };
-        (self.change, self.error) = (change, error.to_string());
-        self.is_final = matches!(error.fault, Fault::Secret(_));
-    }
-
-    /// The trouble of `server`, if it lasts.
-    fn trouble(&self, server: &str) -> Option<String> {
-        let Self { change, error, times, is_final } = self;
-        (*is_final || *times >= TOLD_AFTER).then(|| format!("{server} does not {change}: {error}"))
-    }
+/// The inputs of one membership decision.
+struct Observation<'a> {
+    answer: &'a Answer,
+    look: Look,
+    safeguards: Safeguards,
 }
 
 /// The part of the reporter that changes the members.
@@ -67,7 +46,8 @@ pub(super) struct Changing {
     own: Endpoints,
     handle: Handle,
     admitting: Admitting,
-    failing: Failing,
+    refusals: Refusals,
+    replication: ReplicationMonitor,
     newcomers: Newcomers,
     /// True while members come or go.
     pub(super) is_under_way: bool,
@@ -75,14 +55,21 @@ pub(super) struct Changing {
 
 impl Changing {
     pub(super) fn new(driver: Arc<dyn Driver>, own: Endpoints, policy: Policy, handle: Handle) -> Self {
-        let (admitting, failing, newcomers) =
-            (Admitting::new(policy), Failing::default(), Newcomers::default());
-        Self { driver, own, handle, admitting, failing, newcomers, is_under_way: false }
+        Self {
+            driver,
+            own,
+            handle,
+            admitting: Admitting::new(policy),
+            refusals: Refusals::default(),
+            replication: ReplicationMonitor::default(),
+            newcomers: Newcomers::default(),
+            is_under_way: false,
+        }
     }
 
-    /// The trouble, if the server refuses a change again and again.
+    /// Describes a change that the server keeps refusing, or a failure to restore replicas.
     pub(super) fn trouble(&self) -> Option<String> {
-        self.failing.trouble("it")
+        self.refusals.trouble(now()).or_else(|| self.replication.trouble())
     }
 
     /// Judges the members by this answer; beside the leader makes the one change that follows, or tells those that wait why.
@@ -92,104 +79,122 @@ impl Changing {
             return Ok(Members::default());
         };
         let leads = answer.leader.as_ref() == Some(&answer.identity.member);
-        let answer = &self.newcomers.complete(answer);
-        let look = self.sight(ability, answer, cluster, leads).await?;
-        let outlook = self.admitting.judge(&look, now());
+        let observed = self.observe(ability, answer, cluster, leads).await?;
+        let Observation { look, safeguards, .. } = &observed;
+        let (outlook, holds) = self.admitting.judge(look, safeguards, now());
         let comes_or_goes =
             outlook.step.is_some() || look.list.members.values().any(|member| !member.is_voter);
         self.is_under_way = comes_or_goes || !outlook.waits.is_empty();
-        match &outlook.step {
-            Some(step) if leads => {
-                match (self.make(&step.change, &look).await, self.failing.trouble("the server that leads")) {
-                    (Ok(()), _) => self.tell_newcomer(&step.change, answer, cluster, &look).await?,
-                    (Err(_), Some(trouble)) => {
-                        // It is asked again at the pace of a server at which nothing changes.
-                        self.is_under_way = false;
-                        self.tell_refused(&step.change, trouble, cluster).await?;
-                    }
-                    (Err(_), None) => {}
-                }
-            }
-            _ if leads => self.tell_words(answer, cluster, &look, &outlook).await?,
-            _ => {}
+        let mut members = Members {
+            listed: seen(&look.list.members),
+            waits: Vec::new(),
+            unknown: safeguards.unknown.iter().map(|(id, error)| (member_name(id), error.clone())).collect(),
+            replication_pending: safeguards.replication_pending.clone(),
+        };
+        if !leads {
+            self.refusals.clear();
+            return Ok(members);
         }
-        let waits = if leads { admitting::waiting(&look, &outlook.waits) } else { Vec::new() };
-        Ok(Members { listed: seen(&look.list.members), waits })
+        members.waits = admitting::waiting(look, &outlook.waits, &holds);
+        if let Some(step) = &outlook.step {
+            if self.make(&step.change, &observed).await.is_ok() {
+                self.tell_newcomer(&step.change, answer, cluster, look).await?;
+            }
+            let Some(trouble) = self.refusals.trouble(now()) else { return Ok(members) };
+            // A refusal that persists is retried at the idle interval.
+            self.is_under_way = false;
+            self.tell_refused(&step.change, trouble, cluster).await?;
+        }
+        let me = self.handle.snapshot().about.id;
+        let words = admitting::words((cluster.id, self.peer_endpoint(answer)), look, (&outlook, &holds), me);
+        if !words.is_empty() {
+            self.handle.council(CouncilCommand::Tell(words)).await?;
+        }
+        self.replication.restore(&*self.driver, answer).await;
+        Ok(members)
     }
 
-    /// The members as they are seen at this moment, after this answer.
-    async fn sight(
+    /// Checks replication, then probes the members in `reported` and surveys their agents.
+    async fn observe<'a>(
         &mut self,
         ability: Ability,
-        answer: &Answer,
+        reported: &'a Answer,
         cluster: &Cluster,
         leads: bool,
-    ) -> Result<Look, Stopped> {
+    ) -> Result<Observation<'a>, Stopped> {
         let kind = self.driver.kind();
+        let mut safeguards = Safeguards::default();
+        safeguards.replication_pending = self.replication.check(&*self.driver, reported, now()).await;
+        let answer = &self.newcomers.complete(reported);
         let about = self.admitting.beside(kind, answer, &self.handle.snapshot());
-        let mut up = self.driver.sight(answer).await;
-        let me = &answer.identity.member;
-        let are_all_up = answer.members.iter().all(|it| it.member == *me || up.contains(&it.member));
+        let mut health = self.driver.probe(answer).await;
+        health.up.insert(answer.identity.member.clone());
+        let are_all_up = answer.members.iter().all(|it| health.up.contains(&it.member));
         // Only the leader's agent has something to judge where all are up.
         let accounts = if leads || !are_all_up { self.handle.survey(about).await? } else { BTreeMap::new() };
         let snapshot = self.handle.snapshot();
-        self.believe_agents(answer, &snapshot, &mut up);
+        consult_agents(kind, answer, &snapshot, &accounts, &mut health);
+        for member in answer.members.iter().filter(|it| !health.up.contains(&it.member)) {
+            safeguards
+                .unknown
+                .extend(answer.member_id(kind, member).zip(health.unknown.remove(&member.member)));
+        }
         let facts = Facts {
             kind,
             ability,
             answer,
-            up: &up,
+            up: &health.up,
             accounts: &accounts,
             snapshot: &snapshot,
             cluster,
             own: &self.own,
             policy: self.admitting.policy,
         };
-        Ok(self.admitting.look(&facts))
+        Ok(Observation { answer: reported, look: self.admitting.look(&facts), safeguards })
     }
 
-    /// The agents' word on which members run counts where the server does not say it.
-    fn believe_agents(&self, answer: &Answer, snapshot: &Snapshot, up: &mut BTreeSet<String>) {
-        if self.driver.kind().facts().default_url.is_some() {
-            return;
-        }
-        for member in answer.members.iter().filter(|member| member.is_up.is_none()) {
-            let agent = list::agent(self.driver.kind(), answer, member, snapshot);
-            let is_up = agent.is_some_and(|it| it.status.is_active() && it.founding.server_up == Some(true));
-            if is_up {
-                up.insert(member.member.clone());
+    /// Makes a change. A failed change is not retried: the next observation decides again.
+    async fn make(&mut self, change: &Change, observed: &Observation<'_>) -> Result<(), AskError> {
+        let server = self.driver.kind().word();
+        let Err(error) = self.apply(change, observed).await else {
+            tracing::info!(server, "{change}: done");
+            self.refusals.clear();
+            return Ok(());
+        };
+        tracing::debug!(server, %error, "{change}: refused");
+        let all_voters_up =
+            observed.look.list.members.values().all(|it| !it.is_voter || it.seen != Seen::Down);
+        self.refusals.record(change, &error, all_voters_up, now());
+        if let Some(transfer) = self.driver.clear_stuck_leader(observed.answer, &error)
+            && self.refusals.take_transfer(now())
+        {
+            match transfer.await {
+                Ok(()) => {
+                    tracing::info!(server, %change, %error, "transferred leadership because the leader kept refusing a change")
+                }
+                Err(error) => {
+                    tracing::warn!(server, %error, "cannot transfer leadership; restart the leader")
+                }
             }
         }
+        Err(error)
     }
 
-    /// Makes a change. If the server refuses it, or does not answer, it is forgotten: the next look says what is to be done.
-    async fn make(&mut self, change: &Change, look: &Look) -> Result<(), AskError> {
-        let server = self.driver.kind().word();
-        let gone = self.admitting.gone_beside(change, look, now());
+    async fn apply(&mut self, change: &Change, observed: &Observation<'_>) -> Result<(), AskError> {
+        let Observation { look, safeguards, .. } = observed;
+        let gone = self.admitting.gone_beside(change, &safeguards.assume_up(look), now());
         let agents = &self.handle.snapshot().membership;
         let Some(member_change) = member_change(change, look, agents, &gone) else {
             let problem = "its agent announces no address for other members: give it --endpoint".to_owned();
-            let error =
-                AskError { place: self.driver.place(), path: String::new(), fault: Fault::Refused(problem) };
-            self.failing.note(change, &error);
-            return Err(error);
+            return Err(AskError {
+                place: self.driver.place(),
+                path: String::new(),
+                fault: Fault::Refused(problem),
+            });
         };
         let is_here =
             self.driver.kind().facts().takes_place_itself && self.newcomers.take(change, &member_change);
-        let changed =
-            if is_here { Ok(()) } else { self.driver.change(&member_change, look.list.version).await };
-        match changed {
-            Ok(()) => {
-                tracing::info!(server, "{change}: done");
-                self.failing = Failing::default();
-                Ok(())
-            }
-            Err(error) => {
-                tracing::debug!(server, %error, "{change}: refused");
-                self.failing.note(change, &error);
-                Err(error)
-            }
-        }
+        if is_here { Ok(()) } else { self.driver.change(&member_change, look.list.version).await }
     }
 
     /// Reports a newcomer with its number at once, where the list has no index and may have nothing but numbers: nobody else could
@@ -223,23 +228,10 @@ impl Changing {
     /// Tells a newcomer why the server that leads does not take it in.
     async fn tell_refused(&self, change: &Change, trouble: String, cluster: &Cluster) -> Result<(), Stopped> {
         let (Change::AdmitLearner(newcomer) | Change::AdmitVoter(newcomer)) = change else { return Ok(()) };
-        let remedy = "put that right at the agent beside it".to_owned();
-        let wait = Some(Held::Other(trouble, remedy));
+        let remedy = "fix that on the leader's host".to_owned();
+        let wait = Some(admitting::held_for(&trouble, remedy));
         let word = Admittance { cluster_id: cluster.id, is_listed: false, wait, members: Vec::new() };
         self.handle.council(CouncilCommand::Tell(vec![(newcomer.node, word)])).await
-    }
-
-    async fn tell_words(
-        &self,
-        answer: &Answer,
-        cluster: &Cluster,
-        look: &Look,
-        outlook: &Outlook,
-    ) -> Result<(), Stopped> {
-        let me = self.handle.snapshot().about.id;
-        let endpoint = self.peer_endpoint(answer);
-        let words = admitting::words((cluster.id, endpoint), look, outlook, me);
-        if words.is_empty() { Ok(()) } else { self.handle.council(CouncilCommand::Tell(words)).await }
     }
 
     /// Answers an operator's wish by a look of its own after this answer, and makes the first step of its plan if that is asked for.
@@ -258,13 +250,14 @@ impl Changing {
         let granted = match ability.and_then(|ability| Ok((ability, ready?))) {
             Err(granted) => granted,
             Ok((ability, (answer, cluster))) => {
-                let answer = self.newcomers.complete(&answer);
-                let look = self.sight(ability, &answer, &cluster, true).await?;
+                self.replication.invalidate();
+                let observed = self.observe(ability, &answer, &cluster, true).await?;
+                let Observation { look, safeguards, .. } = &observed;
                 let wish = (wished.verb, wished.node.as_str());
-                match self.admitting.weigh(wish, &look, now()) {
-                    (Some(change), granted) if wished.does => match self.make(&change, &look).await {
+                match self.admitting.weigh(wish, look, safeguards, now()) {
+                    (Some(change), granted) if wished.does => match self.make(&change, &observed).await {
                         Ok(()) => {
-                            self.tell_newcomer(&change, &answer, &cluster, &look).await?;
+                            self.tell_newcomer(&change, &answer, &cluster, look).await?;
                             Granted { verdict: Verdict::Made, text: format!("{change}: done"), ..granted }
                         }
                         Err(error) => refused(format!("{change}: {error}; ask again in a moment")),
@@ -286,9 +279,38 @@ impl Changing {
     }
 }
 
+/// Marks a member as up if the driver could not check it and the member's own agent reports that its server responds.
+fn consult_agents(
+    kind: Kind,
+    answer: &Answer,
+    snapshot: &Snapshot,
+    accounts: &BTreeMap<NodeId, Account>,
+    health: &mut MemberHealth,
+) {
+    for member in &answer.members {
+        // Hooks may leave liveness to the agents entirely.
+        let is_delegated = kind == Kind::Hooks && member.is_up.is_none();
+        let agent = list::agent(kind, answer, member, snapshot).filter(|agent| agent.status.is_active());
+        let Some(agent) = agent.filter(|_| is_delegated || health.unknown.contains_key(&member.member))
+        else {
+            continue;
+        };
+        match agent.founding.server_up {
+            Some(true) if is_delegated || accounts.contains_key(&agent.id) => {
+                health.up.insert(member.member.clone());
+            }
+            None if is_delegated => {
+                health.unknown.insert(member.member.clone(), "its agent cannot query it".to_owned());
+            }
+            // Older agents also report a server as down if they cannot authenticate, so that settles nothing.
+            Some(_) | None => {}
+        }
+    }
+}
+
 fn seen(members: &BTreeMap<ServerId, Listed>) -> Vec<SeenMember> {
     let member = |(id, listed): (&ServerId, &Listed)| SeenMember {
-        member: id.to_string().rsplit('/').next().unwrap_or_default().to_owned(),
+        member: member_name(id),
         name: listed.name.clone(),
         id: listed.node,
         address: listed.address.clone(),

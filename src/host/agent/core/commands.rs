@@ -2,12 +2,15 @@
 
 use std::time::Instant;
 
+use tokio::sync::watch;
+
 use super::Core;
 use crate::{
     bootstrap::{DataLoss, NodeRecord, ResetRefused, Speaker, SpeakerName},
     handle::{Command, ConfigureCommand, JoinOutcome, NotDone, Reply, Verdict},
     machine::zone_of,
     node::{NodeId, PersonName},
+    servers::{LocalServerState, ServerHealth},
     snapshot::Clock,
 };
 
@@ -18,6 +21,11 @@ const TOO_MANY_JOINS: &str =
     "not dialled: too many requests to join are under way; ask again in a few seconds";
 
 impl Core {
+    /// The channel on which the reporter publishes the local server's health.
+    pub(crate) fn server_health(&self) -> watch::Sender<ServerHealth> {
+        self.publisher.server_health.clone()
+    }
+
     /// Takes in one request.
     #[expect(clippy::too_many_lines, reason = "one table: a few lines a request")]
     pub(super) fn take_command(&mut self, command: Command, now: Instant) {
@@ -71,6 +79,10 @@ impl Core {
             Command::See { seen, is_silent, list } => {
                 if is_silent {
                     self.machine.server_is_silent(now);
+                } else if !seen.answers
+                    && self.publisher.server_health.borrow().state == LocalServerState::Unknown
+                {
+                    self.machine.server_is_unknown(now);
                 }
                 self.machine.bootstrap().server_lists(list, now);
                 self.machine.council().note_applied(seen.applied.filter(|_| seen.answers));

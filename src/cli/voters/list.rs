@@ -1,0 +1,83 @@
+//! `voters` without a subcommand: prints the server's members and any problems.
+
+use std::time::Duration;
+
+use crate::{
+    api::voters::{Member, VotersResponse},
+    cli::{
+        client::Client,
+        error::CliError,
+        output::{Format, Outcome, Output},
+        table,
+    },
+};
+
+/// A server that has just started is given ten seconds to list its members.
+const RETRIES: u32 = 20;
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) async fn run(
+    client: &Client,
+    format: Format,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
+    if matches!(format, Format::Json) {
+        output.out.write_all(&client.get("/v1/voters", Duration::ZERO).await?.body)?;
+        return Ok(Outcome::Done);
+    }
+    let mut response: VotersResponse = client.read_now("/v1/voters").await?;
+    for _ in 0..RETRIES {
+        if !response.voters.members.is_empty() {
+            break;
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        response = client.read_now("/v1/voters").await?;
+    }
+    for trouble in &response.troubles {
+        writeln!(output.err, "{trouble}")?;
+    }
+    let members = &response.voters.members;
+    if members.is_empty() {
+        writeln!(
+            output.err,
+            "the server of this agent has listed no member yet: `chronik-agent self` says why"
+        )?;
+        return Ok(Outcome::NothingMatched);
+    }
+    let mut rows = vec![["NAME", "VOTES", "SERVER", "ADDRESS", "MEMBER", "ID"].map(str::to_owned).to_vec()];
+    rows.extend(members.iter().map(|member| row(member, &response)));
+    table::show(output, &rows)?;
+    for wait in &response.voters.waits {
+        writeln!(output.out, "{} waits: {}", wait.name, wait.message)?;
+    }
+    for member in members {
+        if let Some(error) = response.unknown.get(&member.member) {
+            writeln!(output.err, "the state of {} is unknown: {error}", member.name)?;
+        }
+    }
+    if let Some(detail) = &response.replication_pending {
+        writeln!(output.err, "replication is not complete: {detail}")?;
+    }
+    Ok(Outcome::Done)
+}
+
+fn row(member: &Member, response: &VotersResponse) -> Vec<String> {
+    // The list is out of date while the local server cannot be queried.
+    let state = if !response.voters.answers || response.unknown.contains_key(&member.member) {
+        "unknown"
+    } else if response.voters.leader.as_ref().is_some_and(|leader| leader.member == member.member) {
+        "leads"
+    } else if member.up {
+        "up"
+    } else {
+        "down"
+    };
+    vec![
+        member.name.clone(),
+        if member.votes { "yes" } else { "no" }.to_owned(),
+        state.to_owned(),
+        member.address.clone().unwrap_or_else(|| "-".to_owned()),
+        member.member.clone(),
+        member.id.map_or_else(|| "-".to_owned(), |id| id.to_string()),
+    ]
+}

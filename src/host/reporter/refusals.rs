@@ -1,0 +1,90 @@
+//! Tracks a membership change that the server keeps refusing.
+
+use std::time::{Duration, Instant};
+
+use crate::{
+    admission::Change,
+    servers::{AskError, Fault},
+};
+
+/// Consecutive refusals after which a change counts as stuck. Attempts are half a second apart, and etcd routinely refuses
+/// changes for five seconds after a member connects.
+const STUCK_AFTER: u32 = 20;
+/// Time without another attempt after which a refusal is forgotten, because the change is no longer wanted.
+const FORGET_AFTER: Duration = Duration::from_secs(20);
+/// Minimum time between two leadership transfers by this agent.
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(120);
+
+/// The current run of refusals.
+#[derive(Debug, Default)]
+pub(super) struct Refusals {
+    last: Option<(Change, AskError, Instant)>,
+    count: u32,
+    /// Consecutive refusals during which every voter was up.
+    count_while_healthy: u32,
+    transferred: Option<Instant>,
+}
+
+impl Refusals {
+    pub(super) fn record(&mut self, change: &Change, error: &AskError, all_voters_up: bool, now: Instant) {
+        if self.current(now).is_none_or(|(last, ..)| last != change) {
+            self.clear();
+        }
+        self.count = self.count.saturating_add(1);
+        self.count_while_healthy = if all_voters_up { self.count_while_healthy.saturating_add(1) } else { 0 };
+        self.last = Some((change.clone(), error.clone(), now));
+    }
+
+    pub(super) fn clear(&mut self) {
+        *self = Self { transferred: self.transferred, ..Self::default() };
+    }
+
+    /// Describes the refusal if it persists or needs an operator.
+    pub(super) fn trouble(&self, now: Instant) -> Option<String> {
+        let (change, error, _) = self.current(now)?;
+        let persists = matches!(error.fault, Fault::Secret(_)) || self.count >= STUCK_AFTER;
+        persists.then(|| format!("the leader does not {change}: {error}"))
+    }
+
+    /// Returns true, at most once per [`TRANSFER_INTERVAL`], if the leader is stuck although every voter is up.
+    pub(super) fn take_transfer(&mut self, now: Instant) -> bool {
+        let is_due = self.count_while_healthy >= STUCK_AFTER
+            && self.transferred.is_none_or(|at| now >= at + TRANSFER_INTERVAL);
+        if is_due {
+            self.transferred = Some(now);
+        }
+        is_due
+    }
+
+    fn current(&self, now: Instant) -> Option<&(Change, AskError, Instant)> {
+        self.last.as_ref().filter(|(.., at)| now < *at + FORGET_AFTER)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admission::Named;
+
+    #[test]
+    fn leadership_moves_only_for_a_healthy_cluster_and_at_a_limited_rate() {
+        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        let now = Instant::now();
+        let change = Change::Promote(Named { id: "d".to_owned().try_into().unwrap(), name: "d".to_owned() });
+        let fault = Fault::Refused("unhealthy cluster".to_owned());
+        let error = AskError { place: String::new(), path: String::new(), fault };
+        let mut refusals = Refusals::default();
+        let mut refuse = |times, all_up, at| {
+            (0..times).for_each(|_| refusals.record(&change, &error, all_up, at));
+            refusals.take_transfer(at)
+        };
+        assert!(!refuse(STUCK_AFTER, false, now));
+        assert!(!refuse(STUCK_AFTER - 1, true, now));
+        assert!(refuse(1, true, now));
+        assert!(!refuse(STUCK_AFTER, true, now));
+        let later = now + TRANSFER_INTERVAL;
+        assert!(refuse(STUCK_AFTER, true, later));
+        assert!(refusals.trouble(later).unwrap().contains("unhealthy cluster"));
+        assert_eq!(refusals.trouble(later + FORGET_AFTER), None);
+    }
+}

@@ -1,0 +1,60 @@
+//! Tracks whether the server's data is fully replicated, and has the driver restore missing replicas.
+
+use std::time::{Duration, Instant};
+
+use crate::servers::{Answer, Driver, Replication, ServerMember};
+
+/// Interval between checks while replication is complete and the members are unchanged. A check may list every stream or queue.
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The result of the latest replication check.
+#[derive(Debug, Default)]
+pub(super) struct ReplicationMonitor {
+    /// The time of the check, and the members at that time.
+    checked: Option<(Instant, Vec<ServerMember>)>,
+    pending: Option<String>,
+    restore_error: Option<String>,
+}
+
+impl ReplicationMonitor {
+    /// Forces a new check on the next call to [`Self::check`].
+    pub(super) fn invalidate(&mut self) {
+        self.checked = None;
+    }
+
+    /// Returns what is not replicated yet. A failed check counts as pending.
+    pub(super) async fn check(
+        &mut self,
+        driver: &dyn Driver,
+        answer: &Answer,
+        now: Instant,
+    ) -> Option<String> {
+        let is_recent = self
+            .checked
+            .as_ref()
+            .is_some_and(|(at, members)| now < *at + IDLE_INTERVAL && *members == answer.members);
+        if !is_recent || self.pending.is_some() {
+            self.pending = match driver.replication(answer).await {
+                Ok(Replication::Complete) => None,
+                Ok(Replication::Pending(detail)) => Some(detail),
+                Err(error) => Some(format!("cannot check the replicas: {error}")),
+            };
+            self.checked = Some((now, answer.members.clone()));
+            self.restore_error = None;
+        }
+        self.pending.clone()
+    }
+
+    /// Asks the driver to restore replicas if any are pending. Only the leader's agent calls this.
+    pub(super) async fn restore(&mut self, driver: &dyn Driver, answer: &Answer) {
+        if self.pending.is_some() {
+            let error = driver.restore_replicas(answer).await.err();
+            self.restore_error = error.map(|error| format!("cannot restore the replicas: {error}"));
+        }
+    }
+
+    /// The error of the latest attempt to restore replicas.
+    pub(super) fn trouble(&self) -> Option<String> {
+        self.restore_error.clone()
+    }
+}

@@ -1,0 +1,124 @@
+//! Verifies that the server which answered is the local one, and that it is in the cluster it was told to be in.
+
+use super::list;
+use crate::{
+    choice::Choice as _,
+    membership::Member,
+    node::Endpoints,
+    servers::{Answer, Belonging, Driver, LocalServerState, ServerMember},
+    snapshot::Snapshot,
+};
+
+const WRONG_CLUSTER_FIX: &str = "stop it, move its data directory aside and start it with `chronik-agent exec`, \
+                                 or point --server at the right server";
+
+/// One answer from the server, and what the agent knows to compare it with.
+pub(super) struct Verifier<'a> {
+    pub(super) driver: &'a dyn Driver,
+    /// The server addresses that this agent announces.
+    pub(super) own: &'a Endpoints,
+    pub(super) answer: &'a Answer,
+    pub(super) snapshot: &'a Snapshot,
+}
+
+impl Verifier<'_> {
+    /// Returns the state and the problem if the answer must not be used at all.
+    pub(super) fn rejection(&self) -> Option<(LocalServerState, String)> {
+        self.not_local().or_else(|| Some((LocalServerState::WrongCluster, self.separate_cluster()?)))
+    }
+
+    /// Describes the problem if the server's cluster id is not the expected one, or cannot be verified.
+    pub(super) fn cluster_mismatch(&self) -> Option<String> {
+        let (kind, place) = (self.driver.kind().word(), self.driver.place());
+        let expected = self.snapshot.founding.cluster.as_ref()?.id;
+        match self.belonging() {
+            Belonging::Same(_) => None,
+            Belonging::Open => Some(format!(
+                "cannot verify that {kind} at {place} is in cluster {expected}; start it with `chronik-agent exec`, or report \
+                 it with `chronik-agent bootstrap complete`"
+            )),
+            Belonging::Other(_) => Some(format!(
+                "{kind} at {place} is in the wrong cluster: it reports cluster {}, but was told to be in {expected}; \
+                 {WRONG_CLUSTER_FIX}",
+                self.answer.identity.group
+            )),
+        }
+    }
+
+    fn belonging(&self) -> Belonging {
+        let Snapshot { about, founding, .. } = self.snapshot;
+        Belonging::of(self.driver, &about.cluster, &self.answer.identity, founding.cluster.as_ref())
+    }
+
+    /// Detects split brain for servers that have no cluster id: the server has a leader, yet a majority of the voters are
+    /// running and missing from its member list. No single membership change has that result.
+    fn separate_cluster(&self) -> Option<String> {
+        let Self { driver, answer, snapshot, .. } = *self;
+        let cluster = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.established)?;
+        if !answer.identity.group.is_empty() || answer.leader.is_none() {
+            return None;
+        }
+        let is_listed = |agent: &Member| {
+            let is_its = |member: &ServerMember| {
+                list::agent(driver.kind(), answer, member, snapshot).is_some_and(|it| it.id == agent.id)
+            };
+            agent.id == snapshot.about.id || answer.members.iter().any(is_its)
+        };
+        let voters = snapshot.membership.active().filter(|agent| cluster.has_voter(agent.id));
+        let missing = voters.filter(|agent| agent.founding.server_up == Some(true) && !is_listed(agent));
+        let missing: Vec<&str> = missing.map(|agent| agent.name.as_str()).collect();
+        (missing.len() > cluster.voters.len() / 2).then(|| {
+            format!(
+                "{} at {} is in the wrong cluster: it was told to be in {}, but does not list the running voters {}; if this \
+                 persists, {WRONG_CLUSTER_FIX}",
+                driver.kind().word(),
+                driver.place(),
+                cluster.id,
+                missing.join(", ")
+            )
+        })
+    }
+
+    /// A server is the local one if this agent announces its peer address or has reported its data before.
+    fn not_local(&self) -> Option<(LocalServerState, String)> {
+        let Self { answer, snapshot, .. } = *self;
+        let (kind, url) = (self.driver.kind(), self.driver.place());
+        let about = &snapshot.about;
+        let holder =
+            answer.identity.server_id(kind).and_then(|id| snapshot.founding.holders.get(&id).copied());
+        let me = answer.members.iter().find(|member| member.member == answer.identity.member);
+        let addresses = me.map(|me| me.addresses.as_slice()).unwrap_or_default();
+        let is_announced = |announced: &String| addresses.contains(announced);
+        let is_mine = self.own.values().any(is_announced);
+        if is_mine || holder == Some(about.id) {
+            return None;
+        }
+        let others = snapshot.membership.active().filter(|member| member.id != about.id);
+        let other = others
+            .into_iter()
+            .find(|other| holder == Some(other.id) || other.endpoints.values().any(is_announced));
+        if other.is_none() && matches!(self.belonging(), Belonging::Other(_)) {
+            return Some((LocalServerState::WrongCluster, self.cluster_mismatch()?));
+        }
+        let problem = match other {
+            None if addresses.is_empty() => format!(
+                "{} at {url} is member {}, of which no agent knows: start it with the number that its agent has, or say with \
+                 --server where the one beside this agent is asked",
+                kind.word(),
+                answer.identity.member
+            ),
+            Some(other) => format!(
+                "{} at {url} is the server beside {}: say with --server where the one beside this agent is asked",
+                kind.word(),
+                other.name
+            ),
+            None => format!(
+                "{} at {url} has the address {} for other members, which this agent does not announce: announce it with \
+                 --endpoint, or say with --server where the one beside this agent is asked",
+                kind.word(),
+                addresses[0]
+            ),
+        };
+        Some((LocalServerState::Unknown, problem))
+    }
+}
