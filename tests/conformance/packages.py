@@ -28,6 +28,9 @@ class Version:
         """The directories to put first on PATH."""
         if self.source.startswith("$"):
             return [Path(os.environ[self.source[1:]]).absolute().parent]
+        if self.with_dependencies:
+            # Only libraries are used. The dependencies include basic tools that need their suite's C library.
+            return []
         return [self.prefix / folder for folder in ("bin", "usr/bin", "usr/sbin")] if self.packages else []
 
     @property
