@@ -1,24 +1,28 @@
-//! Chronik, 2.10 or later: asked and changed by its admin API.
+//! Driver for Chronik 2.10 or later, using its admin API.
 
-use std::{collections::BTreeSet, time::Duration};
+mod agreement;
+
+use std::{collections::BTreeMap, io, time::Duration};
 
 use chronik_providers::Address;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
+use tokio::{net::TcpStream, sync::watch, time::timeout};
 
+use self::agreement::{Agreement, Peer, View};
 use super::{
     driver::{
-        ASK_WITHIN, Answer, Ask, AskError, CHANGE_WITHIN, Changing, DataError, DataPlace, Driver, Fault,
-        Identity, MemberChange, SIGHT_WITHIN, ServerMember, Sight,
+        ASK_WITHIN, Answer, Ask, AskError, Changing, DataError, DataPlace, Driver, Fault, Identity,
+        MemberChange, SIGHT_WITHIN, ServerMember, Sight,
     },
+    health::MemberHealth,
     kind::{DefaultEndpoint, Facts, Kind},
     request::Client,
 };
-use crate::{admission, bootstrap::Founding};
+use crate::{admission, bootstrap::Founding, node::Endpoints};
 
-/// The ports where Chronik listens unless it is told otherwise. That of its API follows from its number, unless it is told one, which
-/// `exec` does.
+/// Chronik's default ports. It derives the API port from the node id unless one is set, so `exec` sets it.
 pub(super) const FACTS: Facts = Facts {
     endpoints: &[
         DefaultEndpoint { names: &["raft"], port: 5001 },
@@ -33,35 +37,35 @@ pub(super) const FACTS: Facts = Facts {
     recovery: None,
 };
 
-/// Time for one question of the three that an answer takes.
-const QUESTION_WITHIN: Duration = Duration::from_millis(1_300);
-const _: () = assert!(QUESTION_WITHIN.as_millis() * 3 < ASK_WITHIN.as_millis());
+/// Timeout for each of the three requests of a poll.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
+/// Timeout for connecting to a Raft port after an API request failed: what is left of the time for a poll or a probe.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+const _: () = assert!(REQUEST_TIMEOUT.as_millis() * 3 + CONNECT_TIMEOUT.as_millis() < ASK_WITHIN.as_millis());
+/// With the request that precedes it, a change stays within the six seconds that [`Driver::change`] allows.
+const COMMIT_TIMEOUT: Duration = Duration::from_millis(4_700);
 const HEALTH: &str = "/admin/health";
 const VERSION: &str = "/health";
 const STATUS: &str = "/admin/status";
 const ADD: &str = "/admin/add-node";
 const REMOVE: &str = "/admin/remove-node";
-/// Pause between two looks whether a change has taken effect: Chronik's own loop takes a tenth of a second a step.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// Members from which on Chronik removes one without being forced: it wants three to stay. A smaller list is judged here.
+/// Interval between checks that a change was applied: two ticks of Chronik's Raft loop.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// With fewer members, Chronik removes one only with `force`. The agent has made its own quorum check by then.
 const UNFORCED: usize = 4;
-/// A newcomer votes at once, and nothing is changed on the condition of the list.
+/// Versions that discard their Raft log at startup. With other versions, a restart alone does not hold back changes.
+const FORGETS_LOG: &[&str] = &["2.10.0", "2.10.1", "2.10.2", "2.10.3", "2.10.4"];
+/// Chronik has no learners and no conditional changes.
 const ABILITY: admission::Kind =
     admission::Kind { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
 
-/// A Chronik beside its agent.
+/// The local Chronik server.
 #[derive(Debug)]
 pub(super) struct Chronik {
     client: Client,
-}
-
-/// The answer that needs no key.
-#[derive(Debug, Deserialize)]
-struct Health {
-    node_id: u16,
-    is_leader: bool,
-    /// The voters; empty without a cluster.
-    cluster_nodes: BTreeSet<u16>,
+    /// The Raft address that the agent advertises.
+    raft_addr: Option<String>,
+    agreement: watch::Sender<Agreement>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -71,10 +75,12 @@ struct Version {
 
 #[derive(Debug, Deserialize)]
 struct Status {
+    /// Null without a leader. A reply that lacks the field is not recognised.
+    #[serde(deserialize_with = "Option::deserialize")]
     leader_id: Option<u16>,
 }
 
-/// The answer to a change, which is a success by its status in any case.
+/// The reply to a change. Its HTTP status is 200 even if the change was rejected.
 #[derive(Debug, Deserialize)]
 struct Changed {
     success: bool,
@@ -82,123 +88,213 @@ struct Changed {
 }
 
 impl Chronik {
-    /// A Chronik that is asked by `client`.
-    pub(super) fn new(client: Client) -> Self {
-        Self { client }
+    /// Creates a driver for the server that `client` connects to and whose agent advertises `own`.
+    pub(super) fn new(client: Client, own: &Endpoints) -> Self {
+        let raft_addr = FACTS.endpoints[0].of(own).map(|(_, address)| address.to_owned());
+        Self { client, raft_addr, agreement: watch::Sender::default() }
     }
 
     async fn answer(&self) -> Result<Answer, AskError> {
-        let health: Health = self.question(HEALTH).await?;
-        let me = health.node_id;
-        if !health.cluster_nodes.contains(&me) {
-            let problem =
-                "it runs without a cluster: start it with the file that --template chronik writes".to_owned();
-            return Err(self.client.fault(HEALTH, Fault::Refused(problem)));
+        let view: View = self.get(HEALTH).await?;
+        let me = view.node_id;
+        if !view.voters.contains(&me) {
+            let problem = if view.voters.is_empty() {
+                "it runs in single-node mode; start it with `chronik-agent exec`"
+            } else {
+                "it was removed from the cluster; stop it"
+            };
+            return Err(self.client.fault(HEALTH, Fault::refused(problem)));
         }
-        let version: Version = self.question(VERSION).await?;
-        let leader = if health.is_leader { Some(me) } else { self.leader().await? };
-        let leader = leader.filter(|leader| health.cluster_nodes.contains(leader));
-        let none = || "it has no leader: start a majority of the members, and look at its log".to_owned();
+        let version: Version = self.get(VERSION).await?;
+        // Requested from the leader too, because only this request verifies the API key.
+        let leader = self.leader().await?;
+        self.agreement.send_modify(|agreement| agreement.handle_local(view.clone()));
+        let agreement = self.agreement.borrow();
+        let mut troubles = agreement.troubles();
+        let leader = match leader {
+            _ if agreement.is_disputed_leader() => None,
+            Some(leader) if !view.voters.contains(&leader) => {
+                troubles.push(format!(
+                    "node {me} missed a membership change: its leader, node {leader}, is not among its voters; \
+                     restart Chronik on node {me}"
+                ));
+                None
+            }
+            // The replies contradict each other if an election fell between them.
+            Some(leader) if view.is_leader == (leader == me) => Some(leader),
+            _ => {
+                troubles.push(
+                    "Chronik has no leader; start a majority of the members and check their logs".to_owned(),
+                );
+                None
+            }
+        };
         Ok(Answer {
             identity: Identity { group: String::new(), member: me.to_string() },
             version: Some(version.version),
             leader: leader.map(|leader| leader.to_string()),
             index: None,
             list_version: None,
-            members: health.cluster_nodes.into_iter().map(member).collect(),
-            troubles: if leader.is_none() { vec![none()] } else { Vec::new() },
+            members: view.voters.into_iter().map(member).collect(),
+            troubles,
         })
     }
 
-    /// The member that leads, by the word of one that does not. The answer goes on with each partition there is, of which
-    /// nothing is read.
+    /// Distinguishes a hung local server from a stopped one: Chronik opens its Raft port first and its API last.
+    async fn diagnose(&self, error: AskError) -> AskError {
+        let symptom = if let Fault::Unreachable(cause) = &error.fault {
+            // The next reply comes from a new process.
+            self.agreement.send_replace(Agreement::default());
+            cause
+        } else if matches!(error.fault, Fault::Silent(_)) {
+            "timed out"
+        } else {
+            return error;
+        };
+        match &self.raft_addr {
+            Some(addr) if connect(addr).await.is_ok() => {
+                let cause = format!(
+                    "{symptom}, although its Raft port {addr} is open; if this lasts for more than a minute, Chronik is \
+                     probably hung and must be killed"
+                );
+                AskError { fault: Fault::Unreachable(cause), ..error }
+            }
+            _ => error,
+        }
+    }
+
+    /// Returns the leader's node id. The reply ends with an unbounded list of partitions, which is not read.
     async fn leader(&self) -> Result<Option<u16>, AskError> {
-        let start = self.client.start_of(STATUS, QUESTION_WITHIN).await?;
+        let start = self.client.start_of(STATUS, REQUEST_TIMEOUT).await?;
         let start = String::from_utf8_lossy(&start);
         let status = start.split_once(r#","partitions":"#).map(|(status, _)| format!("{status}}}"));
-        let status: Status = self.understand(STATUS, status.as_deref().unwrap_or(&start).as_bytes())?;
+        let status: Status = parse(&self.client, STATUS, status.as_deref().unwrap_or(&start).as_bytes())?;
         Ok(status.leader_id)
     }
 
-    async fn question<T: DeserializeOwned>(&self, path: &str) -> Result<T, AskError> {
-        let reply = self.client.send(path, None, QUESTION_WITHIN).await?;
-        self.understand(path, &reply.body)
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, AskError> {
+        let reply = self.client.send(path, None, REQUEST_TIMEOUT).await?;
+        parse(&self.client, path, &reply.body)
     }
 
-    fn understand<T: DeserializeOwned>(&self, path: &str, body: &[u8]) -> Result<T, AskError> {
-        let not_understood = |error: serde_json::Error| Fault::NotUnderstood(error.to_string());
-        serde_json::from_slice(body).map_err(|error| self.client.fault(path, not_understood(error)))
+    async fn probe_members(&self, answer: &Answer) -> MemberHealth {
+        let others = answer.members.iter().filter(|member| member.member != answer.identity.member);
+        let probes = others.map(async |member| Some((member.number?, self.probe_peer(member).await)));
+        let mut peers: BTreeMap<u16, Peer> = join_all(probes).await.into_iter().flatten().collect();
+        if !answer.version.as_deref().is_some_and(|version| FORGETS_LOG.contains(&version)) {
+            peers.retain(|_, peer| *peer != Peer::Stopped);
+        }
+        let mut health = MemberHealth::default();
+        health.up.insert(answer.identity.member.clone());
+        for (id, peer) in &peers {
+            match peer {
+                Peer::Up(_) => health.up.extend([id.to_string()]),
+                Peer::Unknown(error) => health.unknown.extend([(id.to_string(), error.clone())]),
+                Peer::Stopped | Peer::Down => {}
+            }
+        }
+        self.agreement.send_modify(|agreement| agreement.handle_peers(peers));
+        health
     }
 
-    /// True if the Chronik with this number answers on the host of one of these addresses.
-    async fn runs_at(&self, member: &ServerMember) -> bool {
-        let hosts = member.addresses.iter().filter_map(|address| Some(address.parse::<Address>().ok()?.host));
-        let asks = hosts.map(async |host| {
-            let client = self.client.elsewhere(host, self.client.url().port);
-            let reply = client.send(HEALTH, None, SIGHT_WITHIN).await.ok()?;
-            let health: Health = serde_json::from_slice(&reply.body).ok()?;
-            Some(Some(health.node_id) == member.number)
-        });
-        join_all(asks).await.contains(&Some(true))
+    /// Requests a member's view from the host of its Raft address, on the same API port as the local server's.
+    async fn probe_peer(&self, member: &ServerMember) -> Peer {
+        // A node id without an address is not assigned to any agent, so `exec` starts no server with it.
+        let Some(raft_addr) = member.addresses.first() else { return Peer::Down };
+        let client = match raft_addr.parse::<Address>() {
+            Ok(address) => self.client.elsewhere(address.host, self.client.url().port),
+            Err(error) => return Peer::Unknown(format!("invalid Raft address {raft_addr:?}: {error}")),
+        };
+        let reply = client.send(HEALTH, None, SIGHT_WITHIN).await;
+        match reply.and_then(|reply| parse::<View>(&client, HEALTH, &reply.body)) {
+            Ok(view) if Some(view.node_id) == member.number && !view.voters.is_empty() => Peer::Up(view),
+            Ok(_) => Peer::Down,
+            Err(error) if error.fault.is_inconclusive() => Peer::Unknown(error.to_string()),
+            Err(_) => match connect(raft_addr).await {
+                Ok(()) => Peer::Unknown(format!(
+                    "its Raft port is open but {} does not respond; if this lasts, make that port reachable or restart the server",
+                    client.url()
+                )),
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Peer::Stopped,
+                Err(_) => Peer::Down,
+            },
+        }
     }
 
     async fn change_members(&self, change: &MemberChange) -> Result<(), AskError> {
+        let view: View = self.get(HEALTH).await?;
         match change {
             MemberChange::Admit { endpoints, number: Some(number), .. } => {
                 let address = |at: usize| FACTS.endpoints[at].of(endpoints).map(|(_, address)| address);
                 let (Some(raft), Some(kafka), Some(wal)) = (address(0), address(1), address(2)) else {
-                    let problem = "its agent must announce raft, kafka and wal: give it --server chronik";
+                    let problem = "the joining agent does not advertise raft, kafka and wal; run it with --server chronik";
                     return Err(self.client.fault(ADD, Fault::Refused(problem.to_owned())));
                 };
                 let body =
                     json!({"node_id": number, "raft_addr": raft, "kafka_addr": kafka, "wal_addr": wal});
-                self.make(ADD, &body, |list| list.contains(number)).await
+                self.propose(ADD, &body, *number, &view).await
             }
             MemberChange::Remove { member, .. } => {
-                let health: Health = self.question(HEALTH).await?;
-                let number = health.cluster_nodes.iter().find(|listed| listed.to_string() == *member);
+                let number = view.voters.iter().find(|listed| listed.to_string() == *member);
                 let Some(number) = number.copied() else { return Ok(()) };
-                if number == health.node_id {
-                    let problem = "it leads, and cannot hand that on: restart it, and ask again".to_owned();
+                if number == view.node_id {
+                    let problem = "Chronik cannot transfer leadership; restart this server so that another one is elected".to_owned();
                     return Err(self.client.fault(REMOVE, Fault::Refused(problem)));
                 }
-                let body = json!({"node_id": number, "force": health.cluster_nodes.len() < UNFORCED});
-                self.make(REMOVE, &body, |list| !list.contains(&number)).await
+                let body = json!({"node_id": number, "force": view.voters.len() < UNFORCED});
+                self.propose(REMOVE, &body, number, &view).await
             }
             MemberChange::Admit { number: None, .. }
             | MemberChange::Promote { .. }
             | MemberChange::Swap { .. }
             | MemberChange::Move { .. } => {
-                let problem = "it has no such change".to_owned();
+                let problem = "Chronik only supports adding and removing voters".to_owned();
                 Err(self.client.fault("", Fault::Refused(problem)))
             }
         }
     }
 
-    /// Proposes a change, and waits until the list shows it: the answer comes before the others have agreed.
-    async fn make(
-        &self,
-        path: &str,
-        body: &Value,
-        is_made: impl Fn(&BTreeSet<u16>) -> bool,
-    ) -> Result<(), AskError> {
-        let made = async {
-            let reply = self.client.send(path, Some(body.to_string().into()), CHANGE_WITHIN).await?;
-            let changed: Changed = self.understand(path, &reply.body)?;
+    /// Proposes to add or remove node `id` and waits until the leader has applied that. Chronik replies before the commit.
+    async fn propose(&self, path: &str, body: &Value, id: u16, before: &View) -> Result<(), AskError> {
+        let was_voter = before.voters.contains(&id);
+        if let Some(obstacle) = self.agreement.borrow().obstacle(was_voter.then_some(id)) {
+            return Err(self.client.fault(path, Fault::Refused(format!("held by the agent: {obstacle}"))));
+        }
+        let mut is_accepted = false;
+        let applied = async {
+            let reply = self.client.send(path, Some(body.to_string().into()), COMMIT_TIMEOUT).await?;
+            let changed: Changed = parse(&self.client, path, &reply.body)?;
             if !changed.success {
                 return Err(self.client.fault(path, Fault::refused(&changed.message)));
             }
-            while !is_made(&self.question::<Health>(HEALTH).await?.cluster_nodes) {
-                tokio::time::sleep(LOOK_EVERY).await;
+            is_accepted = true;
+            // One failed poll must not end the wait: an admission that commits unnoticed leaves a node id without an agent.
+            while !self.get::<View>(HEALTH).await.is_ok_and(|view| view.voters.contains(&id) != was_voter) {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Ok(())
         };
-        let late = |_| Err(self.client.fault(path, Fault::Silent(CHANGE_WITHIN)));
-        tokio::time::timeout(CHANGE_WITHIN, made).await.unwrap_or_else(late)
+        let fault = match timeout(COMMIT_TIMEOUT, applied).await {
+            Ok(result) => return result,
+            Err(_) if is_accepted => {
+                self.agreement.send_modify(Agreement::handle_uncommitted_change);
+                Fault::Refused(agreement::uncommitted_change(before.node_id))
+            }
+            Err(_) => Fault::Silent(COMMIT_TIMEOUT),
+        };
+        Err(self.client.fault(path, fault))
     }
 }
 
-/// A member by its number, which is all that Chronik says of it.
+fn parse<T: DeserializeOwned>(client: &Client, path: &str, body: &[u8]) -> Result<T, AskError> {
+    serde_json::from_slice(body).map_err(|error| client.fault(path, Fault::not_understood(error)))
+}
+
+async fn connect(addr: &str) -> io::Result<()> {
+    timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await?.map(drop)
+}
+
+/// Chronik reports only the node id of a member.
 fn member(number: u16) -> ServerMember {
     ServerMember {
         member: number.to_string(),
@@ -221,7 +317,7 @@ impl Driver for Chronik {
     }
 
     fn look(&self, place: &DataPlace) -> Result<Option<Identity>, DataError> {
-        let problem = "Chronik's data does not say of which cluster it is".to_owned();
+        let problem = "Chronik's data contains no cluster id".to_owned();
         Err(DataError { path: place.dir.clone(), problem })
     }
 
@@ -230,7 +326,7 @@ impl Driver for Chronik {
         vec![String::new()]
     }
 
-    /// The port of its API, which would follow from its number, and the key of that.
+    /// The API port and the API key.
     fn values(&self) -> Result<Vec<(&'static str, String)>, AskError> {
         let key = self.client.secret().map_err(|fault| self.client.fault("", fault))?;
         let port = ("api_port", self.client.url().port.to_string());
@@ -238,7 +334,12 @@ impl Driver for Chronik {
     }
 
     fn ask(&self) -> Ask<'_> {
-        Box::pin(self.answer())
+        Box::pin(async {
+            match self.answer().await {
+                Ok(answer) => Ok(answer),
+                Err(error) => Err(self.diagnose(error).await),
+            }
+        })
     }
 
     fn ability(&self) -> Option<admission::Kind> {
@@ -246,11 +347,11 @@ impl Driver for Chronik {
     }
 
     fn sight<'a>(&'a self, answer: &'a Answer) -> Sight<'a> {
-        let looks = answer.members.iter().map(async |member| {
-            let runs = self.runs_at(member).await;
-            runs.then(|| member.member.clone())
-        });
-        Box::pin(async { join_all(looks).await.into_iter().flatten().collect::<BTreeSet<_>>() })
+        Box::pin(async { self.probe_members(answer).await.up })
+    }
+
+    fn probe<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, MemberHealth> {
+        Box::pin(self.probe_members(answer))
     }
 
     fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> Changing<'a> {

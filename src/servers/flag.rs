@@ -60,7 +60,7 @@ impl ServerFlag {
     pub fn driver(&self, own: &Endpoints, tls: &TlsFiles, key: Option<&NodeKey>) -> Box<dyn Driver> {
         match self {
             Self::Chronik(url) => {
-                Box::new(Chronik::new(Client::new(url.clone(), tls.clone()).with_secret("x-api-key")))
+                Box::new(Chronik::new(Client::new(url.clone(), tls.clone()).with_secret("x-api-key"), own))
             }
             Self::Etcd(url) => Box::new(Etcd::new(Client::new(url.clone(), tls.clone()), own)),
             Self::Nats(url) => Box::new(Nats::new(url.clone(), tls.clone(), key)),

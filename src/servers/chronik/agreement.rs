@@ -1,0 +1,270 @@
+//! Compares the members' views of the Raft configuration.
+//!
+//! Chronik's API exposes no term and no log index, so its Raft defects (see `docs/servers/chronik.md`) can only be inferred from
+//! voter lists and from restarts that the agent witnessed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+
+/// One server's view of the cluster: the reply to `/admin/health`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+pub(super) struct View {
+    pub(super) node_id: u16,
+    pub(super) is_leader: bool,
+    /// Empty in single-node mode.
+    #[serde(rename = "cluster_nodes")]
+    pub(super) voters: BTreeSet<u16>,
+}
+
+/// The result of probing another member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Peer {
+    Up(View),
+    /// Its host refuses connections, so the process has exited.
+    Stopped,
+    /// Its host is unreachable, or runs another member now.
+    Down,
+    /// The probe was inconclusive, with this error.
+    Unknown(String),
+}
+
+/// What the agent has observed of the members. Pass every local reply to `handle_local` and every probe to `handle_peers`.
+#[derive(Debug, Default)]
+pub(super) struct Agreement {
+    local: View,
+    peers: BTreeMap<u16, Peer>,
+    /// The probe before `peers`. Followers apply a change slightly after the leader, so one differing probe is not reported.
+    previous: BTreeMap<u16, Peer>,
+    /// Set while the local server is the leader and its configuration is trusted.
+    leadership: Option<Leadership>,
+}
+
+/// Observations that are valid only until the next election.
+#[derive(Debug, Default)]
+struct Leadership {
+    seen_up: BTreeSet<u16>,
+    /// Followers that stopped after they were seen up. The leader never resends the log entries that they acknowledged.
+    lost_log: BTreeSet<u16>,
+    has_uncommitted_change: bool,
+}
+
+impl Agreement {
+    pub(super) fn handle_local(&mut self, view: View) {
+        if view.voters != self.local.voters {
+            self.peers.clear();
+            self.previous.clear();
+            if let Some(leadership) = &mut self.leadership {
+                leadership.has_uncommitted_change = false;
+            }
+        }
+        self.local = view;
+        if !self.local.is_leader {
+            self.leadership = None;
+        } else if self.is_in_majority() {
+            self.leadership.get_or_insert_default();
+        }
+    }
+
+    pub(super) fn handle_peers(&mut self, peers: BTreeMap<u16, Peer>) {
+        if let Some(Leadership { seen_up, lost_log, .. }) = &mut self.leadership {
+            for (id, peer) in &peers {
+                if matches!(peer, Peer::Up(_)) {
+                    seen_up.insert(*id);
+                } else if *peer == Peer::Stopped && seen_up.contains(id) {
+                    lost_log.insert(*id);
+                }
+            }
+        }
+        self.previous = std::mem::replace(&mut self.peers, peers);
+    }
+
+    /// Records that the local server accepted a change and did not apply it in time.
+    pub(super) fn handle_uncommitted_change(&mut self) {
+        if let Some(leadership) = &mut self.leadership {
+            leadership.has_uncommitted_change = true;
+        }
+    }
+
+    /// True if the local server was elected with a configuration that may be stale. Publishing it would undo a committed change.
+    pub(super) fn is_disputed_leader(&self) -> bool {
+        self.local.is_leader && self.leadership.is_none()
+    }
+
+    /// Returns the reason why the configuration must not change now. The member that is `leaving` need not agree.
+    ///
+    /// Raft is safe only while configurations differ by at most one change, so no member may fall two changes behind.
+    pub(super) fn obstacle(&self, leaving: Option<u16>) -> Option<String> {
+        self.peers.iter().filter(|(id, _)| Some(**id) != leaving).find_map(|(id, peer)| match peer {
+            Peer::Up(view) => self.problem(view),
+            Peer::Unknown(error) => Some(format!("cannot verify the voters of node {id}: {error}")),
+            // It gets the current configuration from its agent when it starts.
+            Peer::Stopped | Peer::Down => None,
+        })
+    }
+
+    /// Returns the lasting problems, each with its fix.
+    pub(super) fn troubles(&self) -> Vec<String> {
+        let View { node_id, voters, .. } = &self.local;
+        if self.is_disputed_leader() {
+            return vec![format!(
+                "node {node_id} was elected with voters {voters:?}, which a majority of the running members does not confirm, \
+                 so it may have missed a membership change; restart Chronik on node {node_id}"
+            )];
+        }
+        let lasting =
+            self.views().filter(|view| self.previous.get(&view.node_id) == self.peers.get(&view.node_id));
+        let mut troubles: Vec<_> = lasting.filter_map(|view| self.problem(view)).collect();
+        if self.leadership.as_ref().is_some_and(|leadership| leadership.has_uncommitted_change) {
+            troubles.push(uncommitted_change(*node_id));
+        }
+        troubles
+    }
+
+    fn problem(&self, peer: &View) -> Option<String> {
+        let (local, me, id) = (&self.local, self.local.node_id, peer.node_id);
+        let differs = peer.voters != local.voters;
+        let lost_log = self.leadership.as_ref().is_some_and(|leadership| leadership.lost_log.contains(&id));
+        match (local.is_leader, peer.is_leader) {
+            (true, true) => Some(format!(
+                "nodes {me} and {id} both claim to be the leader; restart Chronik on both, one at a time"
+            )),
+            (true, false) if differs => Some(missed_change(peer, local)),
+            (true, false) if lost_log => Some(format!(
+                "node {id} lost its Raft log in a restart and cannot apply membership changes until the next election; \
+                 restart Chronik on the leader, node {me}"
+            )),
+            (false, true) if differs && !self.is_in_majority() => Some(missed_change(local, peer)),
+            _ => None,
+        }
+    }
+
+    /// True if more than half of the responding members, including the local one, have the local configuration.
+    fn is_in_majority(&self) -> bool {
+        let differing = self.views().filter(|view| view.voters != self.local.voters).count();
+        2 * differing <= self.views().count()
+    }
+
+    fn views(&self) -> impl Iterator<Item = &View> {
+        self.peers.values().filter_map(|peer| if let Peer::Up(view) = peer { Some(view) } else { None })
+    }
+}
+
+/// The message for a change that `leader` accepted and did not commit.
+pub(super) fn uncommitted_change(leader: u16) -> String {
+    format!(
+        "a membership change was accepted but not committed, probably because followers lost their Raft logs in a restart; \
+         restart Chronik on the leader, node {leader}"
+    )
+}
+
+fn missed_change(follower: &View, leader: &View) -> String {
+    let View { node_id, voters, .. } = follower;
+    format!(
+        "node {node_id} missed a membership change: it has voters {voters:?} and the leader has {:?}; \
+         restart Chronik on node {node_id}",
+        leader.voters
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const THREE: &[u16] = &[1, 2, 3];
+    const FOUR: &[u16] = &[1, 2, 3, 4];
+
+    #[test]
+    fn missed_change_blocks_at_once_and_is_reported_when_it_lasts() {
+        let mut agreement = node_1(true, FOUR);
+        let peers = BTreeMap::from([up(2, false, FOUR), up(3, false, THREE), (4, Peer::Down)]);
+        let message = "node 3 missed a membership change: it has voters {1, 2, 3} and the leader has {1, 2, 3, 4}; \
+                       restart Chronik on node 3";
+        agreement.handle_peers(peers.clone());
+        assert_eq!((agreement.obstacle(None).as_deref(), agreement.troubles()), (Some(message), vec![]));
+        agreement.handle_peers(peers);
+        assert_eq!(agreement.troubles(), [message]);
+        assert_eq!(agreement.obstacle(Some(2)).as_deref(), Some(message));
+        assert_eq!(agreement.obstacle(Some(3)), None);
+    }
+
+    #[test]
+    fn new_leader_needs_a_majority_for_its_configuration() {
+        for (third, is_disputed) in
+            [(up(3, false, THREE), false), (up(3, false, FOUR), true), ((3, Peer::Stopped), true)]
+        {
+            let mut agreement = node_1(false, THREE);
+            agreement.handle_peers([up(2, false, FOUR), third].into());
+            agreement.handle_local(view(1, true, THREE));
+            assert_eq!(agreement.is_disputed_leader(), is_disputed);
+        }
+    }
+
+    #[test]
+    fn leader_that_applied_a_change_stays_trusted() {
+        let mut agreement = node_1(true, THREE);
+        agreement.handle_local(view(1, true, &[1, 2]));
+        agreement.handle_peers([up(2, false, THREE)].into());
+        agreement.handle_local(view(1, true, &[1, 2]));
+        assert!(!agreement.is_disputed_leader());
+    }
+
+    #[test]
+    fn only_a_restart_under_the_current_leader_blocks_changes() {
+        let running = || Peer::Up(view(2, false, THREE));
+        for (history, blocks) in [
+            ([running(), Peer::Stopped, running()], true),
+            ([running(), Peer::Down, running()], false),
+            ([Peer::Stopped, Peer::Stopped, running()], false),
+            ([running(), Peer::Stopped, Peer::Stopped], false),
+        ] {
+            let mut agreement = node_1(true, THREE);
+            for peer in history {
+                agreement.handle_peers([(2, peer)].into());
+            }
+            assert_eq!(agreement.obstacle(None).is_some(), blocks);
+            agreement.handle_local(view(1, false, THREE));
+            agreement.handle_local(view(1, true, THREE));
+            assert_eq!(agreement.obstacle(None), None);
+        }
+    }
+
+    #[test]
+    fn second_leader_or_unknown_member_blocks_changes() {
+        for (peer, message) in [
+            (
+                up(2, true, THREE),
+                "nodes 1 and 2 both claim to be the leader; restart Chronik on both, one at a time",
+            ),
+            ((2, Peer::Unknown("status 502".to_owned())), "cannot verify the voters of node 2: status 502"),
+        ] {
+            let mut agreement = node_1(true, THREE);
+            agreement.handle_peers([peer].into());
+            assert_eq!(agreement.obstacle(None).as_deref(), Some(message));
+        }
+    }
+
+    #[test]
+    fn uncommitted_change_is_reported_until_it_commits() {
+        let mut agreement = node_1(true, THREE);
+        agreement.handle_uncommitted_change();
+        agreement.handle_local(view(1, true, THREE));
+        assert_eq!(agreement.troubles(), [uncommitted_change(1)]);
+        agreement.handle_local(view(1, true, FOUR));
+        assert!(agreement.troubles().is_empty());
+    }
+
+    fn node_1(is_leader: bool, voters: &[u16]) -> Agreement {
+        let mut agreement = Agreement::default();
+        agreement.handle_local(view(1, is_leader, voters));
+        agreement
+    }
+
+    fn up(id: u16, is_leader: bool, voters: &[u16]) -> (u16, Peer) {
+        (id, Peer::Up(view(id, is_leader, voters)))
+    }
+
+    fn view(node_id: u16, is_leader: bool, voters: &[u16]) -> View {
+        View { node_id, is_leader, voters: voters.iter().copied().collect() }
+    }
+}
