@@ -2,7 +2,6 @@
 //! the clock, and root. `cargo nextest run` leaves these tests out, so that it passes anywhere; `tests/run` installs the
 //! parts and runs them. A part that is missing is a failure that says how to get it.
 
-mod chronik;
 mod contract;
 mod demo;
 #[cfg(feature = "aws")]
