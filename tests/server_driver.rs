@@ -60,7 +60,8 @@ fn whatever_a_server_answers_wrongly_changes_nothing_and_is_said_with_a_remedy()
         ),
         (&ok("nonsense"), "gave no answer of this kind of server"),
         (&ok(&huge), "answered with more than 262144 bytes"),
-        ("what", "broke off its answer"),
+        ("what", "invalid HTTP version"),
+        ("", "connection closed before message completed"),
         (
             &ok(r#"{"header":{"cluster_id":"43","member_id":"1"},"version":"3.4.99","leader":"1"}"#),
             "answered for two servers, 1 of cluster 2b and 1 of cluster 2a: say with --server",

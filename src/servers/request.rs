@@ -1,6 +1,6 @@
 //! One request to a server's own port: bounded in time and in size, never redirected, one connection each.
 
-use std::{io, time::Duration};
+use std::{error::Error as _, io, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use chronik_providers::Host;
@@ -12,7 +12,7 @@ use hyper::{
     header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, LOCATION},
 };
 use hyper_util::rt::TokioIo;
-use serde::Deserialize;
+use serde_json::Value;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -101,7 +101,7 @@ impl Client {
         AskError { place: self.url.to_string(), path: path.to_owned(), fault }
     }
 
-    /// Sends `body` to `path`, or asks for it where there is no body. All of it takes at most `within`.
+    /// POSTs `body` to `path`, or GETs `path` without one. Takes at most `within`, plus [`tls::diagnose`] if the connection breaks.
     pub(super) async fn send(
         &self,
         path: &str,
@@ -124,7 +124,12 @@ impl Client {
         within: Duration,
     ) -> Result<Reply, AskError> {
         let asked = tokio::time::timeout(within, self.ask(path, body, length)).await;
-        asked.unwrap_or(Err(Fault::Silent(within))).map_err(|fault| self.fault(path, fault))
+        let fault = match asked {
+            Ok(Ok(reply)) => return Ok(reply),
+            Ok(Err(fault)) => tls::diagnose(&self.url, &self.tls, fault).await,
+            Err(_) => Fault::Silent(within),
+        };
+        Err(self.fault(path, fault))
     }
 
     async fn ask(&self, path: &str, body: Option<Bytes>, length: Length) -> Result<Reply, Fault> {
@@ -191,7 +196,6 @@ async fn exchange(
     request: Request<Full<Bytes>>,
     length: Length,
 ) -> Result<Reply, Fault> {
-    let broken = |error: hyper::Error| Fault::Broken(error.to_string());
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
     // Dropped with its connection at the end of this function.
     let mut tasks = JoinSet::new();
@@ -204,10 +208,23 @@ async fn exchange(
             let to = head.headers.get(LOCATION).map(|to| String::from_utf8_lossy(to.as_bytes()));
             return Err(Fault::Redirect(to.unwrap_or_default().chars().take(200).collect()));
         }
-        status => return Err(refusal(status, body).await),
+        status => {
+            let body = Limited::new(body, MOST_WORDS).collect().await;
+            return Err(refusal(status, &body.map(|body| body.to_bytes()).unwrap_or_default()));
+        }
     }
     let body = if length == Length::Start { start(body).await.map_err(broken)? } else { whole(body).await? };
     Ok(Reply { headers: head.headers, body })
+}
+
+/// Classifies a failed exchange. A server that sends a TLS alert, or something other than HTTP, is running.
+fn broken(error: hyper::Error) -> Fault {
+    match error.source().and_then(|cause| cause.downcast_ref::<io::Error>()) {
+        Some(cause) if cause.kind() == io::ErrorKind::InvalidData => Fault::Tls(cause.to_string()),
+        Some(cause) => Fault::Broken(cause.to_string()),
+        None if error.is_parse() => Fault::not_understood(error),
+        None => Fault::Broken(error.to_string()),
+    }
 }
 
 async fn whole(body: Incoming) -> Result<Bytes, Fault> {
@@ -228,16 +245,31 @@ async fn start(mut body: Incoming) -> Result<Bytes, hyper::Error> {
     Ok(start.freeze())
 }
 
-/// A refusal in the server's own words, where it has any.
-async fn refusal(status: StatusCode, body: Incoming) -> Fault {
-    #[derive(Deserialize)]
-    struct Words {
-        error: String,
+/// The fault for an HTTP error, with the server's own text if it sent any.
+fn refusal(status: StatusCode, body: &[u8]) -> Fault {
+    let json: Value = serde_json::from_slice(body).unwrap_or_default();
+    if let Some(message) = json["error"].as_str().or(json["message"].as_str()) {
+        return Fault::refused(message);
     }
-    let words = Limited::new(body, MOST_WORDS).collect().await.ok();
-    let words = words.and_then(|words| serde_json::from_slice::<Words>(&words.to_bytes()).ok());
-    match words {
-        Some(Words { error }) => Fault::refused(&error),
-        None => Fault::Status(status.as_u16()),
+    match String::from_utf8_lossy(body).trim() {
+        "" => Fault::Status(status.as_u16()),
+        text => Fault::refused(&format!("HTTP {}: {text}", status.as_u16())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_http_error_keeps_the_servers_text() {
+        for (body, expected) in [
+            (r#"{"error":"not the leader"}"#, Fault::refused("not the leader")),
+            (r#"{"code":14,"message":"unhealthy cluster"}"#, Fault::refused("unhealthy cluster")),
+            ("bad\u{1b} certificate\n", Fault::refused("HTTP 400: bad certificate")),
+            ("\n", Fault::Status(400)),
+        ] {
+            assert_eq!(refusal(StatusCode::BAD_REQUEST, body.as_bytes()), expected);
+        }
     }
 }

@@ -1,100 +1,155 @@
-//! TLS to a server's own port: who it is, and who asks, from files that are read for each connection, so that renewed ones are used
-//! at once.
+//! TLS connections to a server, and diagnosis of TLS mismatches. Certificates are read for each connection, so renewed ones take
+//! effect immediately.
 
-use std::path::PathBuf;
+#[cfg(feature = "tls")]
+mod connector;
 
-use tokio::io::{AsyncRead, AsyncWrite};
+use std::{path::PathBuf, time::Duration};
+
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    net::TcpStream,
+};
 
 use super::{driver::Fault, url::Url};
 
-/// The files of `--server-ca-file`, `--server-cert-file` and `--server-key-file`, all in PEM, and that of `--server-secret-file`.
+/// Timeout of [`diagnose`]: the part of a member probe's two seconds that its request leaves unused.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// The files of `--server-ca-file`, `--server-cert-file` and `--server-key-file` (all PEM), and of `--server-secret-file`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// Certificates that prove the server.
+    /// Trusted CA certificates, or the server's self-signed certificate.
     pub ca: Option<PathBuf>,
-    /// The agent's own certificate, with those that prove it.
+    /// The agent's certificate chain.
     pub cert: Option<PathBuf>,
-    /// Its key.
+    /// The agent's private key.
     pub key: Option<PathBuf>,
-    /// One line: the word by which the server knows who may change its members.
+    /// The server's admin credential, on one line.
     pub secret: Option<PathBuf>,
 }
 
-/// The connection, once both ends have proven who they are.
-#[cfg(feature = "tls")]
+/// Performs the TLS handshake. With TLS 1.3, a rejected client certificate only fails the next read or write: see [`diagnose`].
 pub(super) async fn secured<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     url: &Url,
     files: &TlsFiles,
-) -> Result<tokio_rustls::client::TlsStream<S>, Fault> {
-    let fault = |error: &dyn std::fmt::Display| Fault::Tls(error.to_string());
-    let connector = with_files::connector(files.ca.as_ref(), files.cert.as_ref(), files.key.as_ref());
-    let connector = connector.map_err(Fault::Tls)?;
-    let name = url.host.to_string().trim_matches(['[', ']']).to_owned();
-    let name = tokio_rustls::rustls::pki_types::ServerName::try_from(name).map_err(|error| fault(&error))?;
-    connector.connect(name, stream).await.map_err(|error| fault(&error))
+) -> Result<impl AsyncRead + AsyncWrite + Unpin + use<S>, Fault> {
+    secured_with_alpn(stream, url, files, &[]).await
 }
 
-/// A build without TLS has none; the configuration is refused before.
+/// Like [`secured`], offering these application protocols.
+#[cfg(feature = "tls")]
+pub(super) async fn secured_with_alpn<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: S,
+    url: &Url,
+    files: &TlsFiles,
+    protocols: &[&str],
+) -> Result<tokio_rustls::client::TlsStream<S>, Fault> {
+    use tokio_rustls::rustls::{Error, pki_types::ServerName};
+
+    let connector =
+        connector::load(files.ca.as_deref(), files.cert.as_deref(), files.key.as_deref(), protocols);
+    let connector = connector.map_err(Fault::Tls)?;
+    let name = url.host.to_string().trim_matches(['[', ']']).to_owned();
+    let name = ServerName::try_from(name).map_err(|error| Fault::Tls(error.to_string()))?;
+    Box::pin(connector.connect(name, stream)).await.map_err(|error| {
+        Fault::Tls(match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            None | Some(Error::InvalidMessage(_)) => {
+                format!("{error}; if the port does not use TLS, use {}:// in --server", url.schemes.plain)
+            }
+            Some(_) => error.to_string(),
+        })
+    })
+}
+
+/// Always fails in a build without TLS.
 #[cfg(not(feature = "tls"))]
-#[expect(clippy::unused_async, reason = "the same shape with TLS and without")]
-pub(super) async fn secured<S: AsyncRead + AsyncWrite + Unpin>(
+#[expect(clippy::unused_async, reason = "same signature as with TLS")]
+pub(super) async fn secured_with_alpn<S: AsyncRead + AsyncWrite + Unpin>(
     _: S,
     _: &Url,
     _: &TlsFiles,
+    _: &[&str],
 ) -> Result<S, Fault> {
     Err(Fault::Tls("this build has no TLS".to_owned()))
 }
 
-#[cfg(feature = "tls")]
-mod with_files {
-    use std::{
-        path::{Path, PathBuf},
-        sync::Arc,
-    };
-
-    use tokio_rustls::{
-        TlsConnector,
-        rustls::{
-            ClientConfig, RootCertStore,
-            crypto::aws_lc_rs,
-            pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
-        },
-    };
-
-    /// A connector by what the files hold now.
-    pub(super) fn connector(
-        ca: Option<&PathBuf>,
-        cert: Option<&PathBuf>,
-        key: Option<&PathBuf>,
-    ) -> Result<TlsConnector, String> {
-        let mut roots = RootCertStore::empty();
-        for certificate in certificates(ca)? {
-            roots.add(certificate).map_err(|error| format!("--server-ca-file: {error}"))?;
-        }
-        let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
-            .with_root_certificates(roots);
-        let config = match key {
-            None => config.with_no_client_auth(),
-            Some(path) => {
-                let key = PrivateKeyDer::from_pem_file(path).map_err(|error| in_file(path, &error))?;
-                let chain = certificates(cert)?;
-                config.with_client_auth_cert(chain, key).map_err(|error| in_file(path, &error))?
+/// Returns [`Fault::Tls`] if a TLS mismatch caused `fault`, and `fault` otherwise.
+///
+/// Many servers just close or stall a mismatched connection, which looks like a crash. One more connection, which carries no
+/// password, tells the two apart. Not for protocols that send a plain greeting before TLS.
+pub(super) async fn diagnose(url: &Url, files: &TlsFiles, fault: Fault) -> Fault {
+    let mismatch = async {
+        match (&fault, url.is_secure) {
+            (Fault::Broken(_) | Fault::NotUnderstood(_) | Fault::Silent(_), false) => {
+                let problem = format!("the port requires TLS; use {}:// in --server", url.schemes.secure);
+                replies_with_tls(url, &client_hello()).await?.then_some(problem)
             }
-        };
-        Ok(TlsConnector::from(Arc::new(config)))
-    }
+            (Fault::Broken(_), true) => rejection(url, files).await,
+            // A line-based server is still waiting for the end of what it takes for a command.
+            (Fault::Silent(_), true) => {
+                let problem = format!("the port does not use TLS; use {}:// in --server", url.schemes.plain);
+                (!replies_with_tls(url, b"PING\r\n").await?).then_some(problem)
+            }
+            _ => None,
+        }
+    };
+    let mismatch = tokio::time::timeout(DIAGNOSIS_TIMEOUT, Box::pin(mismatch)).await;
+    mismatch.ok().flatten().map_or(fault, Fault::Tls)
+}
 
-    fn certificates(path: Option<&PathBuf>) -> Result<Vec<CertificateDer<'static>>, String> {
-        let Some(path) = path else { return Ok(Vec::new()) };
-        let found = CertificateDer::pem_file_iter(path).map_err(|error| in_file(path, &error))?;
-        let found: Vec<_> = found.collect::<Result<_, _>>().map_err(|error| in_file(path, &error))?;
-        if found.is_empty() { Err(in_file(path, &"no certificate in PEM")) } else { Ok(found) }
-    }
+/// True if the reply to `message` is a TLS alert or handshake record; `None` without a reply.
+async fn replies_with_tls(url: &Url, message: &[u8]) -> Option<bool> {
+    let mut stream = TcpStream::connect(url.authority()).await.ok()?;
+    stream.write_all(message).await.ok()?;
+    Some(matches!(stream.read_u16().await.ok()?, 0x1503 | 0x1603))
+}
 
-    fn in_file(path: &Path, problem: &dyn std::fmt::Display) -> String {
-        format!("{}: {problem}", path.display())
+/// A minimal TLS 1.2 ClientHello (RFC 5246, section 7.4.1.2), spelled out so that a build without TLS can send it too.
+fn client_hello() -> Vec<u8> {
+    let (record, handshake, version, random) = ([0x16, 3, 1, 0, 45], [1, 0, 0, 41], [3, 3], [0; 32]);
+    let (no_session, one_cipher_suite, no_compression) = ([0], [0, 2, 0xc0, 0x2f], [1, 0]);
+    [&record[..], &handshake, &version, &random, &no_session, &one_cipher_suite, &no_compression].concat()
+}
+
+/// The error of a server that completes the handshake and then closes an idle connection.
+async fn rejection(url: &Url, files: &TlsFiles) -> Option<String> {
+    let stream = TcpStream::connect(url.authority()).await.ok()?;
+    let error = secured(stream, url, files).await.ok()?.read_u8().await.err()?;
+    let cause = if files.cert.is_some() { "rejects the" } else { "requires a" };
+    Some(format!(
+        "the server closes the connection after the handshake, so it probably {cause} client certificate: {error}"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_reply_in_the_other_protocol_is_a_mismatch() {
+        let alert: &[u8] = &[0x15, 3, 3, 0, 2, 2, 40];
+        let (broken, silent) = (Fault::Broken("closed".to_owned()), Fault::Silent(Duration::ZERO));
+        for (scheme, fault, reply, mismatch) in [
+            ("http", &broken, alert, Some("the port requires TLS; use https:// in --server")),
+            ("http", &broken, b"HTTP/1.1 400", None),
+            ("http", &broken, b"", None),
+            ("https", &silent, b"+PONG\r\n", Some("the port does not use TLS; use http:// in --server")),
+            ("https", &silent, alert, None),
+        ] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let url = format!("{scheme}://{}", listener.local_addr().unwrap()).parse().unwrap();
+            let server = async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                assert_ne!(stream.read(&mut [0; 64]).await.unwrap(), 0);
+                stream.write_all(reply).await.unwrap();
+            };
+            let files = TlsFiles::default();
+            let (found, ()) = tokio::join!(diagnose(&url, &files, fault.clone()), server);
+            assert_eq!(found, mismatch.map_or(fault.clone(), |text| Fault::Tls(text.to_owned())));
+        }
     }
 }

@@ -1,0 +1,110 @@
+//! The rustls client configuration, loaded from PEM files.
+
+use std::{path::Path, sync::Arc};
+
+use tokio_rustls::{
+    TlsConnector,
+    rustls::{
+        CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+        client::{
+            WebPkiServerVerifier,
+            danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        },
+        crypto::aws_lc_rs,
+        pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
+    },
+};
+
+/// Builds a connector from the current contents of the files.
+pub(super) fn load(
+    ca: Option<&Path>,
+    cert: Option<&Path>,
+    key: Option<&Path>,
+    protocols: &[&str],
+) -> Result<TlsConnector, String> {
+    let ca = ca.ok_or("the port uses TLS, but --server-ca-file is not set")?;
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    let pinned = certificates(ca)?;
+    let mut roots = RootCertStore::empty();
+    for certificate in &pinned {
+        roots.add(certificate.clone()).map_err(|error| in_file(ca, &error))?;
+    }
+    let standard = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
+    let standard = standard.build().map_err(|error| in_file(ca, &error))?;
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(|error| error.to_string())?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(Verifier { standard, pinned }));
+    let mut config = match cert.zip(key) {
+        None => config.with_no_client_auth(),
+        Some((cert, path)) => {
+            let key = PrivateKeyDer::from_pem_file(path).map_err(|error| in_file(path, &error))?;
+            config.with_client_auth_cert(certificates(cert)?, key).map_err(|error| in_file(path, &error))?
+        }
+    };
+    config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+    Ok(TlsConnector::from(Arc::new(config)))
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let found = CertificateDer::pem_file_iter(path).map_err(|error| in_file(path, &error))?;
+    let found: Vec<_> = found.collect::<Result<_, _>>().map_err(|error| in_file(path, &error))?;
+    if found.is_empty() { Err(in_file(path, &"no certificate in PEM")) } else { Ok(found) }
+}
+
+fn in_file(path: &Path, problem: &dyn std::fmt::Display) -> String {
+    format!("{}: {problem}", path.display())
+}
+
+/// Standard verification, plus pinning: a self-signed certificate that is itself in the CA file is accepted for any host name while it is valid.
+///
+/// The certificate of `etcd --auto-tls` needs this: it names the listen address, often 0.0.0.0, and newer versions mark it as a CA.
+#[derive(Debug)]
+struct Verifier {
+    standard: Arc<WebPkiServerVerifier>,
+    pinned: Vec<CertificateDer<'static>>,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        match self.standard.verify_server_cert(certificate, intermediates, name, ocsp, now) {
+            // `Other` covers a CA certificate used by a server. The validity period is checked before any of these.
+            Err(Error::InvalidCertificate(
+                CertificateError::NotValidForName
+                | CertificateError::NotValidForNameContext { .. }
+                | CertificateError::Other(_),
+            )) if self.pinned.contains(certificate) => Ok(ServerCertVerified::assertion()),
+            result => result,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.standard.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.standard.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.standard.supported_verify_schemes()
+    }
+}
