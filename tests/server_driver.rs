@@ -75,7 +75,7 @@ fn whatever_a_server_answers_wrongly_changes_nothing_and_is_said_with_a_remedy()
         assert_eq!(said["driver"]["answers"], false);
     }
     stub.fall_silent();
-    troubles("cannot be reached");
+    troubles("within 1 s");
     wait_until(&agent, "/v1/members", |answer| answer["members"][0]["server"] == "silent");
     let after = agent.get(LOOK).json();
     for field in ["decision", "cluster_id", "established", "config_index", "voters"] {

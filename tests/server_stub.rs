@@ -1,4 +1,4 @@
-//! An imitation of etcd's client port, which answers as files say: for what no real etcd does on demand.
+//! A stub of etcd's JSON gateway that serves responses from files, for errors that a real etcd cannot produce on demand.
 
 use std::{
     fs,
@@ -81,6 +81,10 @@ fn answer(mut stream: std::net::TcpStream, place: &Path) {
     let mut bytes = [0; 4096];
     let length = stream.read(&mut bytes).unwrap_or(0);
     let head = String::from_utf8_lossy(&bytes[..length]).into_owned();
+    // Like an HTTP-only etcd port, close connections that start with HTTP/2 or TLS.
+    if !head.starts_with("POST ") {
+        return;
+    }
     let path = head.split(' ').nth(1).unwrap_or("/").trim_start_matches('/').replace('/', "-");
     match fs::read(place.join(path)) {
         Ok(response) => _ = stream.write_all(&response),

@@ -27,7 +27,7 @@ use super::{
 };
 
 /// Largest answer that is read: a list of a hundred members with long names takes a tenth of it.
-const MOST: usize = 256 << 10;
+pub(super) const MOST: usize = 256 << 10;
 
 /// Largest refusal that is read.
 const MOST_WORDS: usize = 4 << 10;
@@ -77,8 +77,8 @@ impl Client {
     }
 
     /// A client of the same port that shows this token.
-    pub(super) fn with_token(&self, token: &str) -> Result<Self, Fault> {
-        Ok(Self { shows: Shown::Token(hidden(token)?), ..self.clone() })
+    pub(super) fn with_token(&self, token: HeaderValue) -> Self {
+        Self { shows: Shown::Token(token), ..self.clone() }
     }
 
     /// A client of another port, with the same scheme and certificates, which shows no secret.
@@ -90,6 +90,10 @@ impl Client {
     /// The server's secret, if there is a file with one.
     pub(super) fn secret(&self) -> Result<Option<String>, Fault> {
         self.tls.secret.as_deref().map(secret::read).transpose()
+    }
+
+    pub(super) fn tls(&self) -> &TlsFiles {
+        &self.tls
     }
 
     pub(super) fn url(&self) -> &Url {
@@ -162,7 +166,7 @@ impl Client {
 }
 
 /// A header's value that no log shows.
-fn hidden(word: &str) -> Result<HeaderValue, Fault> {
+pub(super) fn hidden(word: &str) -> Result<HeaderValue, Fault> {
     let mut value = HeaderValue::from_str(word).map_err(|error| Fault::Secret(error.to_string()))?;
     value.set_sensitive(true);
     Ok(value)

@@ -1,0 +1,224 @@
+//! The subset of etcd's v3 API that the agent uses. Field numbers are the same from 3.4 to 3.7; the serde names are those of the
+//! JSON gateway and the peer port.
+
+use prost::Message;
+use serde::{Deserialize, Serialize};
+
+use crate::servers::driver::{Identity, ServerMember};
+
+/// An API method, by its gRPC path and its gateway path.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Method {
+    pub(super) grpc: &'static str,
+    pub(super) gateway: &'static str,
+}
+
+pub(super) const STATUS: Method = method("/etcdserverpb.Maintenance/Status", "/v3/maintenance/status");
+pub(super) const MOVE_LEADER: Method =
+    method("/etcdserverpb.Maintenance/MoveLeader", "/v3/maintenance/transfer-leadership");
+pub(super) const LIST: Method = method("/etcdserverpb.Cluster/MemberList", "/v3/cluster/member/list");
+pub(super) const ADD: Method = method("/etcdserverpb.Cluster/MemberAdd", "/v3/cluster/member/add");
+pub(super) const PROMOTE: Method =
+    method("/etcdserverpb.Cluster/MemberPromote", "/v3/cluster/member/promote");
+pub(super) const REMOVE: Method = method("/etcdserverpb.Cluster/MemberRemove", "/v3/cluster/member/remove");
+pub(super) const UPDATE: Method = method("/etcdserverpb.Cluster/MemberUpdate", "/v3/cluster/member/update");
+pub(super) const LOGIN: Method = method("/etcdserverpb.Auth/Authenticate", "/v3/auth/authenticate");
+
+const fn method(grpc: &'static str, gateway: &'static str) -> Method {
+    Method { grpc, gateway }
+}
+
+/// Formats an id as etcd prints it.
+pub(super) fn hex(id: u64) -> String {
+    format!("{id:x}")
+}
+
+/// A request without arguments, or a response whose contents are not needed.
+#[derive(Message, Serialize, Deserialize)]
+pub(super) struct Empty {}
+
+#[derive(Message, Serialize)]
+pub(super) struct AddRequest {
+    #[prost(string, repeated, tag = "1")]
+    #[serde(rename = "peerURLs")]
+    pub(super) peer_urls: Vec<String>,
+    #[prost(bool, tag = "2")]
+    #[serde(rename = "isLearner")]
+    pub(super) is_learner: bool,
+}
+
+/// A request to promote, remove or update a member. Only an update has URLs.
+#[derive(Message, Serialize)]
+pub(super) struct MemberRequest {
+    #[prost(uint64, tag = "1")]
+    #[serde(rename = "ID")]
+    pub(super) id: u64,
+    #[prost(string, repeated, tag = "2")]
+    #[serde(rename = "peerURLs", skip_serializing_if = "Vec::is_empty")]
+    pub(super) peer_urls: Vec<String>,
+}
+
+#[derive(Message, Serialize)]
+pub(super) struct MoveLeaderRequest {
+    #[prost(uint64, tag = "1")]
+    #[serde(rename = "targetID")]
+    pub(super) target: u64,
+}
+
+#[derive(Message, Serialize)]
+#[prost(skip_debug)]
+pub(super) struct LoginRequest {
+    #[prost(string, tag = "1")]
+    pub(super) name: String,
+    #[prost(string, tag = "2")]
+    pub(super) password: String,
+}
+
+#[derive(Message, Deserialize)]
+#[prost(skip_debug)]
+pub(super) struct Login {
+    #[prost(string, tag = "2")]
+    pub(super) token: String,
+}
+
+#[derive(Message, Deserialize)]
+pub(super) struct Header {
+    #[prost(uint64, tag = "1")]
+    #[serde(deserialize_with = "number")]
+    cluster_id: u64,
+    #[prost(uint64, tag = "2")]
+    #[serde(deserialize_with = "number")]
+    member_id: u64,
+}
+
+impl Header {
+    /// The responding member; `None` if an id is missing, which protobuf decodes as zero.
+    pub(super) fn identity(&self) -> Option<Identity> {
+        (self.cluster_id != 0 && self.member_id != 0)
+            .then(|| Identity { group: hex(self.cluster_id), member: hex(self.member_id) })
+    }
+}
+
+/// A member's own status. Both encodings omit zero values.
+#[derive(Message, Deserialize)]
+pub(super) struct Status {
+    #[prost(message, required, tag = "1")]
+    pub(super) header: Header,
+    #[prost(string, tag = "2")]
+    pub(super) version: String,
+    #[prost(uint64, tag = "4")]
+    #[serde(default, deserialize_with = "number")]
+    pub(super) leader: u64,
+    #[prost(uint64, tag = "7")]
+    #[serde(default, rename = "raftAppliedIndex", deserialize_with = "number")]
+    pub(super) applied: u64,
+    #[prost(string, repeated, tag = "8")]
+    #[serde(default)]
+    pub(super) errors: Vec<String>,
+    #[prost(bool, tag = "10")]
+    #[serde(default, rename = "isLearner")]
+    pub(super) is_learner: bool,
+}
+
+#[derive(Message, Deserialize)]
+pub(super) struct List {
+    #[prost(message, required, tag = "1")]
+    pub(super) header: Header,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) members: Vec<Member>,
+}
+
+#[derive(Message, Deserialize)]
+pub(super) struct Member {
+    #[prost(uint64, tag = "1")]
+    #[serde(alias = "ID", deserialize_with = "number")]
+    id: u64,
+    #[prost(string, tag = "2")]
+    #[serde(default)]
+    name: String,
+    #[prost(string, repeated, tag = "3")]
+    #[serde(default, rename = "peerURLs")]
+    pub(super) peer_urls: Vec<String>,
+    #[prost(bool, tag = "5")]
+    #[serde(default, rename = "isLearner")]
+    is_learner: bool,
+}
+
+impl From<Member> for ServerMember {
+    fn from(member: Member) -> Self {
+        let address = |url: String| url.split_once("://").map_or(url.clone(), |(_, rest)| rest.to_owned());
+        Self {
+            member: hex(member.id),
+            // A member publishes its name when it first starts.
+            has_run: Some(!member.name.is_empty()),
+            is_up: None,
+            name: member.name,
+            addresses: member.peer_urls.into_iter().map(address).collect(),
+            votes: !member.is_learner,
+            number: None,
+        }
+    }
+}
+
+/// Reads a 64-bit number, which is a string from the gateway and a number from the peer port.
+fn number<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Written {
+        Text(String),
+        Number(u64),
+    }
+    match Written::deserialize(deserializer)? {
+        Written::Text(text) => text.parse().map_err(serde::de::Error::custom),
+        Written::Number(number) => Ok(number),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// As etcd 3.4.23 answers.
+    const STATUS_ANSWER: &str = r#"{"header":{"cluster_id":"18442473120952679702","member_id":"15755076947241765032",
+        "revision":"1","raft_term":"2"},"version":"3.4.23","dbSize":"20480","leader":"15755076947241765032","raftIndex":"4",
+        "raftTerm":"2","raftAppliedIndex":"4","dbSizeInUse":"16384"}"#;
+    const PEERS_ANSWER: &str = r#"[{"id":15755076947241765032,"peerURLs":["http://127.0.0.1:33380"],"name":"default",
+        "clientURLs":["http://127.0.0.1:33379"]},{"id":7,"isLearner":true,"peerURLs":["https://[::1]:2380"]}]"#;
+
+    #[test]
+    fn answers_are_understood() {
+        let status: Status = serde_json::from_str(STATUS_ANSWER).unwrap();
+        let identity =
+            Identity { group: "fff0d3975212fd16".to_owned(), member: "daa54702714a88a8".to_owned() };
+        assert_eq!(status.header.identity().unwrap(), identity);
+        assert_eq!((hex(status.leader), status.applied), (identity.member.clone(), 4));
+        let members: Vec<Member> = serde_json::from_str(PEERS_ANSWER).unwrap();
+        let members: Vec<ServerMember> = members.into_iter().map(ServerMember::from).collect();
+        let member = |member: &str, name: &str, address: &str, votes| ServerMember {
+            member: member.to_owned(),
+            name: name.to_owned(),
+            addresses: vec![address.to_owned()],
+            votes,
+            number: None,
+            has_run: Some(!name.is_empty()),
+            is_up: None,
+        };
+        let expected = [
+            member(&identity.member, "default", "127.0.0.1:33380", true),
+            member("7", "", "[::1]:2380", false),
+        ];
+        assert_eq!(members, expected);
+    }
+
+    #[test]
+    fn an_etcd_without_a_leader_leaves_zeros_out() {
+        let text = r#"{"header":{"cluster_id":"1","member_id":"2"},"version":"3.4.23","errors":["etcdserver: no leader"]}"#;
+        let status: Status = serde_json::from_str(text).unwrap();
+        assert_eq!((status.leader, status.applied, status.errors.len()), (0, 0, 1));
+    }
+
+    #[test]
+    fn an_empty_protobuf_response_has_no_identity() {
+        assert_eq!(Status::decode(&[][..]).unwrap().header.identity(), None);
+    }
+}

@@ -1,0 +1,84 @@
+//! A member's state from `/metrics`, for when `Status` needs a login that the member cannot serve.
+
+use std::collections::BTreeSet;
+
+use crate::bootstrap::ServerId;
+
+/// The metrics that stand in for `Status`. They name neither the cluster nor the leader.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Metrics {
+    pub(super) member: String,
+    pub(super) version: String,
+    pub(super) has_leader: bool,
+    pub(super) applied: u64,
+    /// Members that this one has been connected to since it started.
+    peers: Vec<String>,
+}
+
+impl Metrics {
+    /// Parses the Prometheus text format; `None` if a metric is missing.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let number = |name: &str| {
+            let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
+            // Large values have an exponent. An f64 displays without one.
+            value.parse::<f64>().ok()?.to_string().parse::<u64>().ok()
+        };
+        let labels = |name: &str, label: &str| -> Vec<String> {
+            let samples = text.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix('{'));
+            let start = format!("{label}=\"");
+            samples
+                .filter_map(|sample| Some(sample.split_once(&start)?.1.split_once('"')?.0.to_owned()))
+                .collect()
+        };
+        Some(Self {
+            member: labels("etcd_server_id", "server_id").pop()?,
+            version: labels("etcd_server_version", "server_version").pop()?,
+            has_leader: number("etcd_server_has_leader")? == 1,
+            applied: number("etcd_server_proposals_applied_total")?,
+            peers: labels("etcd_network_active_peers", "Remote"),
+        })
+    }
+
+    /// The cluster that agents have reported for this member or its peers, if they agree. Members only connect within one cluster.
+    pub(super) fn cluster(&self, known: &[ServerId]) -> Option<String> {
+        let cluster = |id: &ServerId| {
+            let id = id.to_string();
+            let (cluster, member) = id.strip_prefix("etcd:")?.split_once('/')?;
+            self.peers.iter().chain([&self.member]).any(|peer| peer == member).then(|| cluster.to_owned())
+        };
+        let mut clusters: BTreeSet<String> = known.iter().filter_map(cluster).collect();
+        clusters.pop_first().filter(|_| clusters.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &str = r#"etcd_network_active_peers{Local="a1",Remote="b2"} 1
+etcd_server_has_leader 1
+etcd_server_id{server_id="a1"} 1
+etcd_server_proposals_applied_total 1.2345678e+07
+etcd_server_version{server_version="3.5.30"} 1"#;
+
+    #[test]
+    fn every_server_metric_is_required() {
+        let (member, version, peers) = ("a1".to_owned(), "3.5.30".to_owned(), vec!["b2".to_owned()]);
+        let expected = Metrics { member, version, has_leader: true, applied: 12_345_678, peers };
+        assert_eq!(Metrics::parse(TEXT), Some(expected));
+        for line in TEXT.lines().skip(1) {
+            assert_eq!(Metrics::parse(&TEXT.replace(line, "")), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn the_cluster_follows_from_connected_peers_only() {
+        let cluster = |known: &[&str]| {
+            let known: Vec<ServerId> = known.iter().map(|id| (*id).to_owned().try_into().unwrap()).collect();
+            Metrics::parse(TEXT).unwrap().cluster(&known)
+        };
+        assert_eq!(cluster(&["etcd:1/b2", "etcd:2/c3"]).as_deref(), Some("1"));
+        assert_eq!(cluster(&["etcd:2/c3"]), None);
+        assert_eq!(cluster(&["etcd:1/b2", "etcd:2/a1"]), None);
+    }
+}

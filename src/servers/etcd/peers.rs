@@ -1,0 +1,104 @@
+//! Requests to peer ports, whose scheme and certificates are independent of the client port's.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::watch;
+
+use super::messages::{Member, hex};
+use crate::servers::{
+    driver::{AskError, Fault, SIGHT_WITHIN, ServerMember},
+    health::MemberHealth,
+    request::Client,
+    url::Url,
+};
+
+const MEMBERS: &str = "/members";
+
+/// A client of the members' peer ports.
+#[derive(Debug)]
+pub(super) struct Peers {
+    client: Client,
+    /// The peer URLs of the latest member list. [`ServerMember`] drops their schemes.
+    urls: watch::Sender<Vec<String>>,
+}
+
+impl Peers {
+    /// Uses the certificates of `client`, but never its password.
+    pub(super) fn new(client: Client) -> Self {
+        Self { client, urls: watch::Sender::new(Vec::new()) }
+    }
+
+    /// Converts the local member's list, and remembers its schemes.
+    pub(super) fn record(&self, members: Vec<Member>) -> Vec<ServerMember> {
+        self.urls.send_replace(members.iter().flat_map(|member| member.peer_urls.clone()).collect());
+        members.into_iter().map(ServerMember::from).collect()
+    }
+
+    /// The peer URL for `address`, with its listed scheme, else that of the other members, else that of the client port.
+    pub(super) fn url(&self, address: &str) -> String {
+        let urls = self.urls.borrow();
+        let mut listed = urls.iter().filter_map(|url| url.split_once("://"));
+        let found = listed.clone().find(|(_, listed)| *listed == address).or(listed.next());
+        let guess = if self.client.url().is_secure { "https" } else { "http" };
+        format!("{}://{address}", found.map_or(guess, |(scheme, _)| scheme))
+    }
+
+    /// The cluster id and member list from the local peer port. Its scheme may not be known yet, so both are tried.
+    pub(super) async fn local(
+        &self,
+        address: &str,
+        limit: Duration,
+    ) -> Result<(String, Vec<ServerMember>), AskError> {
+        let url = self.parse(address)?;
+        let other = Url { is_secure: !url.is_secure, ..url.clone() };
+        let (cluster, members) = match self.members(url, limit).await {
+            Err(error) if error.fault.is_inconclusive() && self.urls.borrow().is_empty() => {
+                self.members(other, limit).await.map_err(|_| error)?
+            }
+            result => result?,
+        };
+        Ok((cluster, self.record(members)))
+    }
+
+    /// Checks the peer ports of `members` concurrently. An etcd of another cluster at a member's address means that it is down.
+    pub(super) async fn probe(&self, cluster: &str, members: &[&ServerMember]) -> MemberHealth {
+        let checks = members
+            .iter()
+            .map(|member| join_all(member.addresses.iter().map(|address| self.cluster_at(address))));
+        let results = join_all(checks).await;
+        let mut health = MemberHealth::default();
+        for (member, results) in members.iter().zip(results) {
+            let mut errors = results.iter().filter_map(|result| result.as_ref().err());
+            if results.iter().flatten().any(|found| found == cluster) {
+                health.up.insert(member.member.clone());
+            } else if let Some(error) = errors.find(|error| error.fault.is_inconclusive()) {
+                health.unknown.insert(member.member.clone(), error.to_string());
+            }
+        }
+        health
+    }
+
+    async fn cluster_at(&self, address: &str) -> Result<String, AskError> {
+        Ok(self.members(self.parse(address)?, SIGHT_WITHIN).await?.0)
+    }
+
+    fn parse(&self, address: &str) -> Result<Url, AskError> {
+        let url = self.url(address);
+        url.parse()
+            .map_err(|_| self.client.fault("", Fault::NotUnderstood(format!("unsupported peer URL {url:?}"))))
+    }
+
+    async fn members(&self, url: Url, limit: Duration) -> Result<(String, Vec<Member>), AskError> {
+        let client = Client::new(url, self.client.tls().clone());
+        let reply = Box::pin(client.send(MEMBERS, None, limit)).await?;
+        let invalid = |problem: &str| client.fault(MEMBERS, Fault::not_understood(problem));
+        let cluster = reply
+            .headers
+            .get("x-etcd-cluster-id")
+            .and_then(|id| u64::from_str_radix(id.to_str().ok()?, 16).ok());
+        let cluster = cluster.ok_or_else(|| invalid("the response has no cluster id"))?;
+        let members = serde_json::from_slice(&reply.body).map_err(|error| invalid(&error.to_string()))?;
+        Ok((hex(cluster), members))
+    }
+}

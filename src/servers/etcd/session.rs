@@ -1,0 +1,144 @@
+//! Authenticated calls to the local etcd's client port.
+
+use std::time::Duration;
+
+use hyper::{HeaderMap, header::HeaderValue};
+use prost::Message;
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::{sync::watch, time::timeout};
+
+use super::{
+    grpc,
+    messages::{LOGIN, Login, LoginRequest, Method},
+};
+use crate::servers::{
+    driver::{AskError, Fault},
+    request::{Client, hidden},
+};
+
+/// Timeout of a login, which costs etcd a bcrypt hash and a Raft entry.
+const LOGIN_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// Errors about the caller's identity. They share their gRPC codes with unrelated errors, so only the text identifies them.
+const AUTH_ERRORS: [&str; 6] = [
+    "user name is empty",
+    "user name not found",
+    "invalid auth token",
+    "revision of auth store is old",
+    "permission denied",
+    "authentication failed",
+];
+
+/// A client that logs in when etcd asks for it, and keeps the token.
+#[derive(Debug)]
+pub(super) struct Session {
+    pub(super) client: Client,
+    token: watch::Sender<Option<HeaderValue>>,
+}
+
+impl Session {
+    pub(super) fn new(client: Client) -> Self {
+        Self { client, token: watch::Sender::new(None) }
+    }
+
+    /// Calls `method`, and once more after a login if etcd rejects the caller. `limit` applies to each attempt.
+    ///
+    /// Trying first covers etcd without users, a client certificate that names the user, and a token that is still valid.
+    pub(super) async fn call<R: Message + Default + DeserializeOwned>(
+        &self,
+        method: Method,
+        request: &(impl Message + Serialize),
+        limit: Duration,
+    ) -> Result<R, AskError> {
+        let rejection = match self.send(method, request, limit).await {
+            Err(error @ AskError { fault: Fault::Secret(_), .. }) => error,
+            result => return result,
+        };
+        let secret = self.client.secret().map_err(|fault| self.client.fault("", fault))?;
+        self.log_in(&secret.ok_or(rejection)?).await?;
+        self.send(method, request, limit).await
+    }
+
+    async fn log_in(&self, secret: &str) -> Result<(), AskError> {
+        let error = |fault| self.client.fault(LOGIN.grpc, fault);
+        let invalid = || error(Fault::Secret("the file must contain USER:PASSWORD".to_owned()));
+        let (name, password) = secret.split_once(':').ok_or_else(invalid)?;
+        let request = LoginRequest { name: name.to_owned(), password: password.to_owned() };
+        match self.send(LOGIN, &request, LOGIN_TIMEOUT).await {
+            Ok(Login { token }) => {
+                self.token.send_replace(Some(hidden(&token).map_err(error)?));
+                Ok(())
+            }
+            // Older versions reject a leftover token after `auth disable`.
+            Err(refusal) if is_refusal(&refusal, "authentication is not enabled") => Ok(()),
+            // The server has just answered, so it is not down.
+            Err(AskError { fault: Fault::Silent(_), .. }) => {
+                Err(error(Fault::refused("the login timed out")))
+            }
+            Err(other) => Err(other),
+        }
+    }
+
+    async fn send<R: Message + Default + DeserializeOwned>(
+        &self,
+        method: Method,
+        request: &(impl Message + Serialize),
+        limit: Duration,
+    ) -> Result<R, AskError> {
+        let result = timeout(limit, Box::pin(self.exchange(method, request, limit))).await;
+        let result = result.unwrap_or(Err(Fault::Silent(limit))).map_err(classify);
+        // A token names a Raft index. A member that was restored to an earlier index blocks on it instead of rejecting it.
+        if matches!(result, Err(Fault::Secret(_) | Fault::Silent(_))) {
+            self.token.send_replace(None);
+        }
+        result.map_err(|fault| self.client.fault(method.grpc, fault))
+    }
+
+    /// Uses gRPC, or the JSON gateway on a port without gRPC: `--listen-client-http-urls`, or an HTTP/1 proxy.
+    ///
+    /// Repeating a call whose connection broke is safe: etcd refuses or ignores a membership change that it has already made.
+    async fn exchange<R: Message + Default + DeserializeOwned>(
+        &self,
+        method: Method,
+        request: &(impl Message + Serialize),
+        limit: Duration,
+    ) -> Result<R, Fault> {
+        let token = self.token.borrow().clone();
+        let mut metadata = HeaderMap::new();
+        if let Some(token) = &token {
+            metadata.insert("token", token.clone());
+        }
+        if method.grpc == LOGIN.grpc {
+            // Makes a member without a leader fail the login immediately.
+            metadata.insert("hasleader", HeaderValue::from_static("true"));
+        }
+        match grpc::call(&self.client, method.grpc, metadata, &request.encode_to_vec()).await {
+            Err(Fault::Broken(_)) => {}
+            response => return R::decode(response?).map_err(Fault::not_understood),
+        }
+        let client = token.map_or_else(|| self.client.clone(), |token| self.client.with_token(token));
+        let body = serde_json::to_vec(request).map_err(Fault::not_understood)?;
+        let reply =
+            client.send(method.gateway, Some(body.into()), limit).await.map_err(|error| error.fault)?;
+        serde_json::from_slice(&reply.body).map_err(Fault::not_understood)
+    }
+}
+
+/// True if etcd refused with a message that contains `text`.
+pub(super) fn is_refusal(error: &AskError, text: &str) -> bool {
+    matches!(&error.fault, Fault::Refused(message) if message.contains(text))
+}
+
+/// Separates authentication errors, and those of a member that is starting or stopping, from other refusals.
+fn classify(fault: Fault) -> Fault {
+    let Fault::Refused(message) = &fault else { return fault };
+    match message.as_str() {
+        // "not capable" lasts until the first leader has set the cluster version.
+        "etcdserver: no leader" | "etcdserver: not capable" => Fault::Leaderless,
+        "etcdserver: server stopped" => Fault::Broken(message.clone()),
+        _ if AUTH_ERRORS.iter().any(|text| message.contains(text)) => Fault::Secret(format!(
+            "{message}; the agent needs USER:PASSWORD of an etcd user with the root role"
+        )),
+        _ => fault,
+    }
+}
