@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from pathlib import Path
 
 from cluster import Kind
 from hosts import shell
@@ -11,10 +12,41 @@ class Server(Kind):
     data_dir = "/var/lib/etcd"
     recovery = "restart"
     can_move = True
+    secret = "root:s3cret: with a space"
+
+    def __init__(self, cluster):
+        super().__init__(cluster)
+        self.scheme, self.client_flags = "http", ""
+        if self.secure:
+            # The client is root by its CommonName. The agent's CommonName is not a user, so it needs the password.
+            ca, cert, key = cluster.certificate("root")
+            self.scheme, self.client_flags = "https", f"--cacert={ca} --cert={cert} --key={key}"
+
+    def provision(self, host):
+        if self.secure:
+            self.install_certificate(host, "/etc/etcd/server")
+            self.install_certificate(host, "/etc/etcd/peer", "peer-ca")
+            self.install_certificate(host, "/etc/chronik-agent/agent")
+
+    def install_certificate(self, host, stem, authority="ca", subject=None):
+        sources = self.cluster.certificate(Path(stem).name, authority, subject, host)
+        for source, target in zip(sources, (f"/etc/etcd/{authority}.pem", f"{stem}.pem", f"{stem}.key"), strict=True):
+            host.write(target, Path(source).read_text(), 0o600)
+
+    def initialize(self):
+        if self.secure:
+            self.enable_users()
+
+    def enable_users(self):
+        for command in (f"user add '{self.secret}'", "auth enable"):
+            self.etcdctl(self.cluster.hosts[0], f"--command-timeout=60s {command}")
+        if "--cert=" not in self.client_flags:
+            self.client_flags += f" --user='{self.secret}'"
 
     def etcdctl(self, host, arguments):
         program = shutil.which("etcdctl", path=host.env["PATH"])
-        return shell(f"{program} --endpoints=http://{host.ip}:2379 --command-timeout=3s {arguments}")
+        endpoint = f"{self.scheme}://{host.ip}:2379"
+        return shell(f"{program} --endpoints={endpoint} --command-timeout=3s {self.client_flags} {arguments}")
 
     def write(self, host, number):
         self.etcdctl(host, f"put key-{number} {number}")
