@@ -1,208 +1,154 @@
-//! Calls of functions in a RabbitMQ, as `rabbitmqctl` makes them: by the protocol in which Erlang nodes talk to each other.
+//! Evaluates the driver's Erlang scripts on a RabbitMQ node, as `rabbitmqctl eval` does.
+//!
+//! A script checks all queues in one round trip, and a change completes even if the agent stops. Scripts are constants; queue
+//! and node names reach them only as JSON data.
 
-use std::{
-    io,
-    pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    task::{Context, Poll, ready},
-};
+use std::io;
 
 use erl_dist::{
-    DistributionFlags,
-    handshake::{ClientSideHandshake, HandshakeError, HandshakeStatus},
-    message::{self, Message, RecvError, SendError},
-    node::{Creation, LocalNode, NodeName},
-    term::{Atom, FixInteger, List, Mfa, Pid, Reference, Term},
+    message::Message,
+    term::{Atom, Binary, FixInteger, List, Mfa, Pid, Reference, Term, Tuple},
 };
-use futures_util::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::servers::{driver::Fault, request::unreachable};
+use super::handshake::{self, Stream};
+use crate::servers::{driver::Fault, tls::TlsFiles, url::Url};
 
-/// Most bytes that are read of one connection: the status of a hundred nodes takes a twentieth of it.
-const MOST: usize = 256 << 10;
-/// The version of the protocol since Erlang 23, the oldest on which RabbitMQ 3.10 runs.
-const VERSION: u16 = 6;
+/// Limit for one message. A queue takes about 300 bytes of the inventory, so this allows 50,000.
+const MAX_MESSAGE: usize = 16 << 20;
+/// The first byte of a distribution message that does not use the atom cache.
+const PASS_THROUGH: u8 = 112;
+/// Characters of an Erlang exception that are reported.
+const MAX_ERROR: usize = 300;
 
-/// A connection to a node. The other nodes never see it.
+/// A connection to one node, invisible to the others.
 pub(super) struct Node {
-    /// The name of the node, `rabbit@HOST`.
+    /// The node's name, `rabbit@HOST`.
     pub(super) name: String,
-    /// The name that it gives to the agent, and uses again once the agent is gone.
-    own: Atom,
-    creation: u32,
-    sender: message::Sender<Stream>,
-    receiver: message::Receiver<Stream>,
+    stream: Box<dyn Stream>,
+    agent: Pid,
     calls: u32,
 }
 
-/// The end of a call.
-pub(super) enum Called {
-    Returned(Term),
-    /// There is no such function: it is of another version.
-    Unknown,
-    /// The function gave up, in its own words.
-    Failed(String),
-}
-
 impl Node {
-    /// Connects to the node that listens for others at `authority`, and proves to know the cookie of all of them.
-    pub(super) async fn connect(authority: &str, cookie: &str) -> Result<Self, Fault> {
-        let stream = TcpStream::connect(authority).await.map_err(|error| unreachable(&error))?;
-        let stream = Stream { socket: Arc::new(stream), left: Arc::new(AtomicUsize::new(MOST)) };
-        // It is told its name in the answer.
-        let unnamed = NodeName::new("agent", "localhost").map_err(Fault::not_understood)?;
-        let mut own = LocalNode::new(unnamed, Creation::random());
-        own.flags |= DistributionFlags::NAME_ME
-            | DistributionFlags::SPAWN
-            | DistributionFlags::DIST_MONITOR
-            | DistributionFlags::DIST_MONITOR_NAME;
-        let mut handshake = ClientSideHandshake::new(stream, own.clone(), cookie);
-        let status = handshake.execute_send_name(VERSION).await.map_err(refused)?;
-        let HandshakeStatus::Named { name, creation } = status else {
-            return Err(Fault::not_understood(format!("{status:?}")));
-        };
-        let (stream, node) = handshake.execute_rest(true).await.map_err(refused)?;
-        let (sender, receiver) = message::channel(stream, own.flags & node.flags);
-        Ok(Self {
-            name: node.name.to_string(),
-            own: Atom::from(format!("{name}@{}", own.name.host())),
-            creation: creation.get(),
-            sender,
-            receiver,
-            calls: 0,
-        })
+    pub(super) async fn connect(url: &Url, files: &TlsFiles, cookie: &str) -> Result<Self, Fault> {
+        let (stream, name, agent) = handshake::connect(url, files, cookie).await?;
+        Ok(Self { name, stream, agent, calls: 0 })
     }
 
-    /// Calls the first of these functions, or the second where this version does not have that.
-    pub(super) async fn call_either(
+    /// Evaluates `script` with the variable `Input` bound to `input`, and returns the value of its last expression.
+    pub(super) async fn evaluate<T: DeserializeOwned>(
         &mut self,
-        [(module, function), (older_module, older)]: [(&str, &str); 2],
-        arguments: Vec<Term>,
-    ) -> Result<Called, Fault> {
-        let called = self.call(module, function, arguments.clone()).await?;
-        if matches!(called, Called::Unknown) {
-            self.call(older_module, older, arguments).await
-        } else {
-            Ok(called)
+        script: &'static str,
+        input: &(impl Serialize + Sync),
+    ) -> Result<T, Fault> {
+        // A local group leader keeps log messages on the node instead of forwarding them to the agent.
+        let source = format!(
+            "group_leader(whereis(init), self()), Input = rabbit_json:decode(Json), \
+             iolist_to_binary(rabbit_json:encode(begin {} end)).",
+            script.trim_end().trim_end_matches('.')
+        );
+        let json = serde_json::to_vec(input).map_err(Fault::not_understood)?;
+        let inner = list([tuple([atom("Json"), Binary::from(json).into()])]);
+        let outer = list([
+            tuple([atom("Bindings"), inner]),
+            tuple([atom("Source"), Binary::from(source.into_bytes()).into()]),
+        ]);
+        let result = self.call("erl_eval", "expr", vec![interpreter(), outer]).await?;
+        match fields(&result) {
+            [_, Term::Binary(json), _] => serde_json::from_slice(&json.bytes).map_err(Fault::not_understood),
+            _ => Err(unexpected(&result)),
         }
     }
 
-    /// Calls a function there.
-    pub(super) async fn call(
-        &mut self,
-        module: &str,
-        function: &str,
-        arguments: Vec<Term>,
-    ) -> Result<Called, Fault> {
+    /// Calls a function as `erpc:call/4` does: in a monitored process whose exit reason holds the result.
+    async fn call(&mut self, module: &str, function: &str, arguments: Vec<Term>) -> Result<Term, Fault> {
         self.calls += 1;
-        let (own, creation) = (self.own.clone(), self.creation);
-        let call = Reference { node: own.clone(), id: vec![self.calls, 0, 0], creation };
-        let agent = Pid::new(own, 0, 0, creation);
-        // The way of `erpc:call/4`: its answer is the reason for which the process ends.
+        let agent = self.agent.clone();
+        let call =
+            Reference { node: agent.node.clone(), id: vec![self.calls, 0, 0], creation: agent.creation };
         let run = Mfa { module: "erpc".into(), function: "execute_call".into(), arity: FixInteger::from(4) };
-        let (module, function) = (Atom::from(module), Atom::from(function));
-        let arguments =
-            vec![call.clone().into(), module.into(), function.into(), Term::from(List::from(arguments))];
-        let options = List::from(vec![Atom::from("monitor").into()]);
-        let spawn =
-            Message::spawn_request(call.clone(), agent.clone(), agent, run, options, List::from(arguments));
-        self.sender.send(spawn).await.map_err(|error| {
-            if let SendError::Io(error) = &error { broken(error) } else { Fault::not_understood(error) }
-        })?;
+        let arguments = List::from(vec![call.clone().into(), atom(module), atom(function), list(arguments)]);
+        let options = List::from(vec![atom("monitor")]);
+        let mut request = vec![PASS_THROUGH];
+        Message::spawn_request(call.clone(), agent.clone(), agent, run, options, arguments)
+            .write_into(&mut request)
+            .map_err(Fault::not_understood)?;
+        self.send(&request).await.map_err(|error| broken(&error))?;
         loop {
-            let message = self.receiver.recv().await.map_err(|error| {
-                if let RecvError::Io(error) = &error {
-                    broken(error)
-                } else {
-                    Fault::Broken(error.to_string())
-                }
-            })?;
-            if let Message::MonitorPExit(end) = message
-                && end.reference == call
+            if let Some(Message::MonitorPExit(exit)) = self.receive().await?
+                && exit.reference == call
             {
-                return Ok(Called::of(end.reason));
+                return match fields(&exit.reason) {
+                    [_, kind, value] if *kind == atom("return") => Ok(value.clone()),
+                    [_, _, exception @ ..] => Err(unexpected(&tuple(exception.to_vec()))),
+                    _ => Err(unexpected(&exit.reason)),
+                };
             }
         }
     }
-}
 
-impl Called {
-    /// The end of a call, from `{Call, return, Value}`, `{Call, error, undef, Stack}` and others of that shape.
-    fn of(reason: Term) -> Self {
-        let Term::Tuple(reason) = reason else { return Self::Failed(reason.to_string()) };
-        match reason.elements.as_slice() {
-            [_, Term::Atom(kind), value] if kind.name == "return" => Self::Returned(value.clone()),
-            [_, Term::Atom(_), Term::Atom(error), _] if error.name == "undef" => Self::Unknown,
-            [_, _, why, ..] => Self::Failed(why.to_string()),
-            _ => Self::Failed(reason.to_string()),
+    async fn send(&mut self, message: &[u8]) -> io::Result<()> {
+        let length = u32::try_from(message.len()).map_err(io::Error::other)?;
+        self.stream.write_all(&[&length.to_be_bytes(), message].concat()).await?;
+        self.stream.flush().await
+    }
+
+    /// Returns `None` for a keepalive.
+    async fn receive(&mut self) -> Result<Option<Message>, Fault> {
+        let length = self.stream.read_u32().await.map_err(|error| broken(&error))? as usize;
+        if length > MAX_MESSAGE {
+            return Err(Fault::TooLong(MAX_MESSAGE));
+        }
+        let mut message = vec![0; length];
+        self.stream.read_exact(&mut message).await.map_err(|error| broken(&error))?;
+        match message.split_first() {
+            None => Ok(None),
+            Some((&PASS_THROUGH, mut body)) => {
+                Message::read_from(&mut body).map(Some).map_err(Fault::not_understood)
+            }
+            Some((tag, _)) => Err(Fault::not_understood(format!("distribution message type {tag}"))),
         }
     }
+}
+
+/// The syntax tree of an expression that scans, parses and evaluates `Source` with `Bindings`.
+fn interpreter() -> Term {
+    let number = |value: i32| Term::from(FixInteger::from(value));
+    let leaf = |kind, value| tuple([atom(kind), number(0), value]);
+    let call = |module, function, arguments: Vec<Term>| {
+        let name =
+            tuple([atom("remote"), number(0), leaf("atom", atom(module)), leaf("atom", atom(function))]);
+        tuple([atom("call"), number(0), name, list(arguments)])
+    };
+    let value_of = |result| call("erlang", "element", vec![leaf("integer", number(2)), result]);
+    let text = call("erlang", "binary_to_list", vec![leaf("var", atom("Source"))]);
+    let tokens = value_of(call("erl_scan", "string", vec![text]));
+    let expressions = value_of(call("erl_parse", "parse_exprs", vec![tokens]));
+    value_of(call("erl_eval", "exprs", vec![expressions, leaf("var", atom("Bindings"))]))
+}
+
+fn atom(name: &str) -> Term {
+    Atom::from(name).into()
+}
+
+fn list(elements: impl Into<Vec<Term>>) -> Term {
+    List::from(elements.into()).into()
+}
+
+fn tuple(elements: impl Into<Vec<Term>>) -> Term {
+    Tuple::from(elements.into()).into()
+}
+
+fn fields(term: &Term) -> &[Term] {
+    if let Term::Tuple(tuple) = term { &tuple.elements } else { &[] }
+}
+
+fn unexpected(term: &Term) -> Fault {
+    Fault::NotUnderstood(term.to_string().chars().filter(|char| !char.is_control()).take(MAX_ERROR).collect())
 }
 
 fn broken(error: &io::Error) -> Fault {
     Fault::Broken(error.to_string())
-}
-
-fn refused(error: HandshakeError) -> Fault {
-    let HandshakeError::Io(error) = error else { return Fault::not_understood(error) };
-    // It says nothing to one with another cookie.
-    if error.kind() == io::ErrorKind::UnexpectedEof {
-        Fault::Secret("it closes the connection, as to one with another cookie".to_owned())
-    } else {
-        broken(&error)
-    }
-}
-
-/// Both directions of one socket, as the protocol wants them: each at its own place.
-#[derive(Debug, Clone)]
-struct Stream {
-    socket: Arc<TcpStream>,
-    /// Bytes that may still be read.
-    left: Arc<AtomicUsize>,
-}
-
-impl AsyncRead for Stream {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut [u8],
-    ) -> Poll<io::Result<usize>> {
-        loop {
-            ready!(self.socket.poll_read_ready(context))?;
-            match self.socket.try_read(buffer) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Poll::Ready(Err(error)),
-                Ok(read) => {
-                    let left = self.left.load(Ordering::Relaxed).checked_sub(read);
-                    let left = left.ok_or_else(|| io::Error::other("it answers with too much"))?;
-                    self.left.store(left, Ordering::Relaxed);
-                    return Poll::Ready(Ok(read));
-                }
-            }
-        }
-    }
-}
-
-impl AsyncWrite for Stream {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        loop {
-            ready!(self.socket.poll_write_ready(context))?;
-            match self.socket.try_write(bytes) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                written => return Poll::Ready(written),
-            }
-        }
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
 }

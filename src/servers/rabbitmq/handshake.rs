@@ -1,0 +1,181 @@
+//! Opens an authenticated Erlang distribution connection, in plain text or over TLS.
+
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use erl_dist::{
+    DistributionFlags,
+    handshake::{ClientSideHandshake, HandshakeStatus},
+    node::{Creation, LocalNode, NodeName},
+    term::Pid,
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, ReadBuf},
+    net::TcpStream,
+};
+
+use crate::servers::{
+    driver::Fault,
+    request::unreachable,
+    tls::{self, TlsFiles},
+    url::Url,
+};
+
+/// The protocol version since Erlang 23, the oldest that runs RabbitMQ 3.10.
+const VERSION: u16 = 6;
+/// Limit for a handshake message, which holds little more than a node name of up to 255 characters.
+const MAX_MESSAGE: u16 = 2048;
+/// The first two bytes of a TLS alert record.
+const TLS_ALERT: u32 = 0x1503;
+/// Delay before a stalled TLS handshake is investigated. It leaves time to do so within a member probe.
+const STALLED_AFTER: Duration = Duration::from_millis(500);
+
+pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+
+/// Returns the connection, the node's name, and a process id under the temporary node name assigned to the agent.
+pub(super) async fn connect(
+    url: &Url,
+    files: &TlsFiles,
+    cookie: &str,
+) -> Result<(Box<dyn Stream>, String, Pid), Fault> {
+    let socket = dial(url).await?;
+    let mut stream: Box<dyn Stream> = if url.is_secure {
+        tokio::select! {
+            secured = Box::pin(tls::secured(socket, url, files)) => Box::new(secured?),
+            Some(fault) = detect_plain_text(url) => return Err(fault),
+        }
+    } else {
+        Box::new(socket)
+    };
+    let (near, far) = tokio::io::duplex(MAX_MESSAGE.into());
+    let mut handshake = ClientSideHandshake::new(Compat(near), local_node()?, cookie);
+    let authenticate = async {
+        let status = handshake.execute_send_name(VERSION).await.map_err(Fault::not_understood)?;
+        let HandshakeStatus::Named { name, creation } = status else {
+            return Err(Fault::not_understood(format!("{status:?}")));
+        };
+        let (_, peer) = handshake.execute_rest(true).await.map_err(Fault::not_understood)?;
+        Ok((peer.name.to_string(), Pid::new(format!("{name}@localhost"), 0, 0, creation.get())))
+    };
+    let mut relay = Relay { local: far, remote: &mut *stream, is_secure: url.is_secure };
+    let ((name, pid), ()) = tokio::try_join!(authenticate, relay.run())?;
+    Ok((stream, name, pid))
+}
+
+async fn dial(url: &Url) -> Result<TcpStream, Fault> {
+    let socket = TcpStream::connect(url.authority()).await.map_err(|error| unreachable(&error))?;
+    socket.set_nodelay(true).map_err(|error| unreachable(&error))?;
+    Ok(socket)
+}
+
+/// A hidden node that asks its peer for a name. The peer reuses these names, so its atom table does not grow.
+fn local_node() -> Result<LocalNode, Fault> {
+    let name = NodeName::new("agent", "localhost").map_err(Fault::not_understood)?;
+    let mut node = LocalNode::new(name, Creation::random());
+    node.flags |= DistributionFlags::NAME_ME
+        | DistributionFlags::SPAWN
+        | DistributionFlags::DIST_MONITOR
+        | DistributionFlags::DIST_MONITOR_NAME;
+    Ok(node)
+}
+
+/// A plain-text node reads a TLS greeting as the start of a long message and waits, so it looks hung. This tells the two apart
+/// with the first handshake message, which does not involve the cookie.
+async fn detect_plain_text(url: &Url) -> Option<Fault> {
+    tokio::time::sleep(STALLED_AFTER).await;
+    let mut handshake = ClientSideHandshake::new(Compat(dial(url).await.ok()?), local_node().ok()?, "");
+    handshake.execute_send_name(VERSION).await.ok()?;
+    Some(Fault::Tls(
+        "the node does not use inter-node TLS; enable it, or remove tls:// from --server".to_owned(),
+    ))
+}
+
+/// Forwards handshake messages between `erl_dist` and the node. Over TLS, Erlang prefixes them with a four-byte length, whereas
+/// `erl_dist` supports only the two bytes used in plain text.
+struct Relay<'a> {
+    local: DuplexStream,
+    remote: &'a mut dyn Stream,
+    is_secure: bool,
+}
+
+impl Relay<'_> {
+    async fn run(&mut self) -> Result<(), Fault> {
+        // Our name, answered by a status and a challenge.
+        self.exchange(2).await.map_err(|error| {
+            // With TLS 1.3, a rejected client certificate shows only on the first read.
+            if self.is_secure || error.kind() == io::ErrorKind::Unsupported {
+                Fault::Tls(error.to_string())
+            } else if error.kind() == io::ErrorKind::ConnectionReset {
+                Fault::Broken(error.to_string())
+            } else {
+                Fault::not_understood(format!("Erlang handshake failed: {error}"))
+            }
+        })?;
+        // Our proof of the cookie, answered by the node's. It closes the connection without a reply if ours is wrong.
+        self.exchange(1).await.map_err(|_| Fault::Secret("the node rejected the Erlang cookie".to_owned()))
+    }
+
+    async fn exchange(&mut self, replies: usize) -> io::Result<()> {
+        let length = self.local.read_u16().await?;
+        let mut message = vec![0; length.into()];
+        self.local.read_exact(&mut message).await?;
+        let padding: &[u8] = if self.is_secure { &[0, 0] } else { &[] };
+        self.remote.write_all(&[padding, &length.to_be_bytes(), &message].concat()).await?;
+        self.remote.flush().await?;
+        for _ in 0..replies {
+            let length = if self.is_secure {
+                self.remote.read_u32().await?
+            } else {
+                self.remote.read_u16().await?.into()
+            };
+            if length == TLS_ALERT {
+                let problem = "the node requires inter-node TLS; use --server rabbitmq=tls://HOST:PORT";
+                return Err(io::Error::new(io::ErrorKind::Unsupported, problem));
+            }
+            let length = u16::try_from(length).ok().filter(|length| *length <= MAX_MESSAGE);
+            let length = length.ok_or_else(|| io::Error::other("this is not a distribution port"))?;
+            message.resize(length.into(), 0);
+            self.remote.read_exact(&mut message).await?;
+            self.local.write_u16(length).await?;
+            self.local.write_all(&message).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Adapts a tokio stream to the I/O traits that `erl_dist` uses.
+struct Compat<S>(S);
+
+impl<S: Stream> futures_util::AsyncRead for Compat<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
+        let mut buffer = ReadBuf::new(buffer);
+        Pin::new(&mut self.0).poll_read(context, &mut buffer).map_ok(|()| buffer.filled().len())
+    }
+}
+
+impl<S: Stream> futures_util::AsyncWrite for Compat<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(context)
+    }
+
+    fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,125 @@
+//! The cluster's replicated data: where each replica is, and how many there should be.
+
+use std::{collections::BTreeSet, fmt};
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::node::Node;
+use crate::servers::{driver::Fault, health::Replication};
+
+/// The result of inventory.erl.
+#[derive(Debug, Deserialize)]
+pub(super) struct Inventory {
+    #[serde(skip)]
+    pub(super) members: BTreeSet<String>,
+    /// Members that are running and not in maintenance mode.
+    pub(super) available: BTreeSet<String>,
+    pub(super) default_quorum_size: usize,
+    pub(super) groups: Vec<Group>,
+}
+
+/// The replicas of one queue, one stream or the stream coordinator.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct Group {
+    pub(super) kind: GroupKind,
+    pub(super) vhost: String,
+    pub(super) name: String,
+    /// The replica count set by a policy or a queue argument.
+    pub(super) size: Option<usize>,
+    pub(super) leader: Option<String>,
+    pub(super) replicas: BTreeSet<String>,
+    /// Replicas that are running and have caught up, including the leader.
+    pub(super) in_sync: BTreeSet<String>,
+    /// The error, if the leader could not be queried.
+    pub(super) error: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum GroupKind {
+    QuorumQueue,
+    Stream,
+    Coordinator,
+    /// A durable queue without mirrors. RabbitMQ deletes it when its node is forgotten.
+    ClassicQueue,
+}
+
+impl Inventory {
+    /// Reads all replicated groups, and the classic queues of the node `classic_on`.
+    pub(super) async fn read(
+        node: &mut Node,
+        members: BTreeSet<String>,
+        running: &BTreeSet<String>,
+        classic_on: Option<&str>,
+    ) -> Result<Self, Fault> {
+        let input = json!({"running": running, "classic_on": classic_on});
+        Ok(Self { members, ..node.evaluate(include_str!("inventory.erl"), &input).await? })
+    }
+
+    /// The number of replicas that `group` should have. It follows from the server's state alone, so any agent can resume a repair.
+    pub(super) fn target(&self, group: &Group) -> usize {
+        let count = group.replicas.len();
+        let default = match group.kind {
+            // A queue that was grown by hand has an even count only after losing a replica.
+            GroupKind::QuorumQueue if count > self.default_quorum_size => count | 1,
+            GroupKind::QuorumQueue => self.default_quorum_size,
+            GroupKind::Stream | GroupKind::Coordinator => self.members.len(),
+            GroupKind::ClassicQueue => 1,
+        };
+        group.size.unwrap_or(default).min(self.members.len()).max(1)
+    }
+
+    /// True if `group` is short of a replica and a node is available to hold it.
+    pub(super) fn needs_replica(&self, group: &Group) -> bool {
+        group.replicas.len() < self.target(group) && !self.available.is_subset(&group.replicas)
+    }
+
+    /// Replicas on unavailable members are ignored, so that one stopped node does not make the others unhealthy.
+    pub(super) fn replication(&self) -> Replication {
+        let mut problems = self.groups.iter().filter_map(|group| self.problem(group));
+        match (problems.next(), problems.count()) {
+            (None, _) => Replication::Complete,
+            (Some(first), 0) => Replication::Pending(first),
+            (Some(first), more) => Replication::Pending(format!("{first} (and {more} more)")),
+        }
+    }
+
+    fn problem(&self, group: &Group) -> Option<String> {
+        if let Some(error) = &group.error {
+            Some(format!("{group} has no responding leader ({error})"))
+        } else if let Some(node) = group.replicas.difference(&self.members).next() {
+            Some(format!("{group} still has a replica on the removed node {node}"))
+        } else if self.needs_replica(group) {
+            Some(format!("{group} has {} of {} replicas", group.replicas.len(), self.target(group)))
+        } else {
+            let node =
+                group.replicas.difference(&group.in_sync).find(|node| self.available.contains(*node))?;
+            Some(format!("{group} has not caught up on {node}"))
+        }
+    }
+}
+
+impl Group {
+    /// The in-sync replicas on nodes other than `node`.
+    pub(super) fn survivors<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a String> {
+        self.in_sync.iter().filter(move |other| *other != node)
+    }
+
+    /// True if a majority of the replicas is in sync without `node`.
+    pub(super) fn tolerates_loss_of(&self, node: &str) -> bool {
+        self.survivors(node).count() * 2 > self.replicas.len()
+    }
+}
+
+impl fmt::Display for Group {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = match self.kind {
+            GroupKind::QuorumQueue => "quorum queue",
+            GroupKind::Stream => "stream",
+            GroupKind::ClassicQueue => "classic queue",
+            GroupKind::Coordinator => return f.write_str("the stream coordinator"),
+        };
+        write!(f, "{kind} {:?} in vhost {:?}", self.name, self.vhost)
+    }
+}

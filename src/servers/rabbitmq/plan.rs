@@ -1,0 +1,266 @@
+//! Plans the next steps of a node removal or a replica repair from an inventory. Performs no I/O.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::inventory::{Group, GroupKind, Inventory};
+
+/// The input of execute.erl: phases of concurrent steps. A phase starts only if all earlier steps succeeded.
+pub(super) type Plan<'a> = Vec<Vec<Step<'a>>>;
+
+/// The smallest group that keeps its quorum when one replica stops.
+const FAULT_TOLERANT_SIZE: usize = 3;
+
+#[derive(Debug, Serialize)]
+pub(super) struct Step<'a> {
+    action: Action,
+    node: &'a str,
+    group: Option<&'a Group>,
+    /// The text for logs and errors.
+    description: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Action {
+    Add,
+    Delete,
+    Transfer,
+    DrainAndStop,
+    ConfirmStopped,
+    Forget,
+}
+
+/// Drops replicas on removed nodes and adds missing ones. Raft allows one change per group at a time.
+pub(super) fn restore(inventory: &Inventory) -> Plan<'_> {
+    let mut placement = Placement::new(inventory);
+    let steps = inventory.groups.iter().filter_map(|group| {
+        if let Some(removed) = group.replicas.difference(&inventory.members).next() {
+            group.tolerates_loss_of(removed).then(|| Step::new(Action::Delete, removed, Some(group)))
+        } else if inventory.needs_replica(group) {
+            placement.add(group)
+        } else {
+            None
+        }
+    });
+    vec![steps.collect()]
+}
+
+/// Plans the next stage of removing `node`, or explains why that is unsafe. Call it again with a new inventory after each stage.
+pub(super) fn remove<'a>(
+    inventory: &'a Inventory,
+    node: &'a str,
+    is_running: bool,
+) -> Result<Plan<'a>, String> {
+    // The coordinator's members are known only from its leader.
+    let is_unknown = |group: &Group| group.kind == GroupKind::Coordinator && group.leader.is_none();
+    let affected: Vec<&Group> =
+        inventory.groups.iter().filter(|group| group.replicas.contains(node) || is_unknown(group)).collect();
+    let is_stranded = |group: &Group| {
+        group.kind == GroupKind::ClassicQueue || (!is_running && group.replicas.iter().eq([node]))
+    };
+    if let Some(group) = affected.iter().find(|group| is_stranded(group)) {
+        let fix = if is_running {
+            "move its messages to a quorum queue and delete it".to_owned()
+        } else {
+            format!("start the node, or give up that data with `rabbitmqctl forget_cluster_node {node}`")
+        };
+        return Err(format!("{node} holds the only copy of {group}; {fix}"));
+    }
+    let at_risk: Vec<&Group> =
+        affected.iter().copied().filter(|group| !group.tolerates_loss_of(node)).collect();
+    if let Some(group) = at_risk.first() {
+        let plan = if is_running { evacuate(inventory, &at_risk, node) } else { Plan::new() };
+        if plan.iter().all(Vec::is_empty) {
+            return Err(format!(
+                "{group} has no majority of in-sync replicas without {node}; start its nodes and let them catch up"
+            ));
+        }
+        return Ok(plan);
+    }
+    let on_node = |action| vec![Step::new(action, node, None)];
+    // Streams and their coordinator change in separate phases, because a stream's change needs a stable coordinator.
+    let (coordinator, queues): (Vec<&Group>, _) =
+        affected.iter().partition(|group| group.kind == GroupKind::Coordinator);
+    let transfers =
+        |groups: Vec<&'a Group>| groups.into_iter().filter_map(|group| transfer(group, node)).collect();
+    let deletions = |groups: Vec<&'a Group>| {
+        groups.into_iter().map(|group| Step::new(Action::Delete, node, Some(group))).collect()
+    };
+    Ok(if is_running {
+        vec![transfers(queues), transfers(coordinator), on_node(Action::DrainAndStop)]
+    } else if affected.is_empty() {
+        // The node is forgotten last, as in RabbitMQ 4.3, so an interrupted removal remains visible.
+        vec![on_node(Action::ConfirmStopped), on_node(Action::Forget)]
+    } else {
+        vec![on_node(Action::ConfirmStopped), deletions(queues), deletions(coordinator)]
+    })
+}
+
+/// Moves groups of one or two replicas away from a running node, since they would lose their quorum when it stops.
+fn evacuate<'a>(inventory: &'a Inventory, groups: &[&'a Group], node: &'a str) -> Plan<'a> {
+    let mut placement = Placement::new(inventory);
+    let (mut first, mut second) = (Vec::new(), Vec::new());
+    for group in groups.iter().filter(|group| group.in_sync == group.replicas) {
+        if group.replicas.len() > inventory.target(group) {
+            first.extend(transfer(group, node));
+            second.push(Step::new(Action::Delete, node, Some(group)));
+        } else if group.replicas.len() < FAULT_TOLERANT_SIZE {
+            first.extend(placement.add(group));
+        }
+    }
+    vec![first, second]
+}
+
+fn transfer<'a>(group: &'a Group, from: &'a str) -> Option<Step<'a>> {
+    let successor = group.survivors(from).next().filter(|_| group.leader.as_deref() == Some(from))?;
+    Some(Step::new(Action::Transfer, successor, Some(group)))
+}
+
+/// The replica count of each available node.
+struct Placement<'a>(BTreeMap<&'a str, usize>);
+
+impl<'a> Placement<'a> {
+    fn new(inventory: &'a Inventory) -> Self {
+        let load = |node| inventory.groups.iter().filter(|group| group.replicas.contains(node)).count();
+        Self(inventory.available.iter().map(|node| (node.as_str(), load(node))).collect())
+    }
+
+    /// Adds a replica on the least loaded node, provided that the group has an in-sync majority to copy from.
+    fn add(&mut self, group: &'a Group) -> Option<Step<'a>> {
+        if group.in_sync.len() * 2 <= group.replicas.len() {
+            return None;
+        }
+        let candidates = self.0.iter_mut().filter(|(node, _)| !group.replicas.contains(**node));
+        let (node, load) = candidates.min_by_key(|(_, load)| **load)?;
+        *load += 1;
+        Some(Step::new(Action::Add, node, Some(group)))
+    }
+}
+
+impl<'a> Step<'a> {
+    fn new(action: Action, node: &'a str, group: Option<&'a Group>) -> Self {
+        let name = group.map(Group::to_string).unwrap_or_default();
+        let description = match action {
+            Action::Add => format!("add a replica of {name} on {node}"),
+            Action::Delete => format!("delete the replica of {name} on {node}"),
+            Action::Transfer => format!("transfer the leadership of {name} to {node}"),
+            Action::DrainAndStop => format!("drain and stop {node}"),
+            Action::ConfirmStopped => format!("confirm that {node} has stopped"),
+            Action::Forget => format!("forget {node}"),
+        };
+        Self { action, node, group, description }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::{
+        GroupKind::{ClassicQueue, Coordinator, QuorumQueue, Stream},
+        *,
+    };
+    use crate::servers::health::Replication;
+
+    #[test]
+    fn replicas_are_restored_to_the_configured_count() {
+        for (kind, size, members, replicas, expected) in [
+            (Stream, None, "abc", "ab", "Add c"),
+            (Stream, None, "abcde", "abc", "Add d"),
+            (Stream, None, "ab", "ab", ""),
+            (Stream, Some(1), "abc", "a", ""),
+            (Coordinator, None, "abd", "abc", "Delete c"),
+            (QuorumQueue, None, "abc", "a", "Add b"),
+            (QuorumQueue, Some(2), "abc", "ab", ""),
+            (QuorumQueue, None, "abcde", "abc", ""),
+            (QuorumQueue, None, "abcde", "abcd", "Add e"),
+        ] {
+            let inventory = inventory(members, vec![group(kind, size, replicas, replicas)]);
+            assert_eq!(summary(&restore(&inventory)), expected, "{inventory:?}");
+            assert_eq!(
+                inventory.replication() == Replication::Complete,
+                expected.is_empty(),
+                "{inventory:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_lagging_replica_is_pending_only_on_an_available_node() {
+        let mut inventory = inventory("abc", vec![group(Stream, None, "abc", "ab")]);
+        let pending = Replication::Pending(r#"stream "q" in vhost "/" has not caught up on c"#.to_owned());
+        assert_eq!(inventory.replication(), pending);
+        inventory.available.remove("c");
+        assert_eq!(inventory.replication(), Replication::Complete);
+    }
+
+    #[test]
+    fn a_removal_proceeds_in_stages() {
+        for (group, is_running, expected) in [
+            (group(Stream, Some(1), "a", "a"), true, Some("Add b")),
+            (group(Stream, Some(1), "ab", "ab"), true, Some("Transfer b, Delete a")),
+            (group(QuorumQueue, Some(2), "ab", "ab"), true, Some("Add c")),
+            (group(Stream, None, "abc", "abc"), true, Some("Transfer b, DrainAndStop a")),
+            (group(Stream, None, "abc", "bc"), false, Some("ConfirmStopped a, Delete a")),
+            (group(Stream, None, "bc", "bc"), false, Some("ConfirmStopped a, Forget a")),
+            (group(ClassicQueue, None, "a", ""), true, None),
+            (group(Coordinator, None, "bc", ""), false, None),
+        ] {
+            let inventory = inventory("abc", vec![group]);
+            let plan = remove(&inventory, "a", is_running).ok();
+            assert_eq!(plan.as_ref().map(summary).as_deref(), expected, "{inventory:?}");
+        }
+    }
+
+    /// Checks every assignment of absent, lagging and in-sync replicas to five nodes.
+    #[test]
+    fn no_plan_costs_a_group_its_quorum_or_its_last_copy() {
+        for (state, size) in (0..3_u32.pow(5)).flat_map(|state| (1..=5).map(move |size| (state, size))) {
+            let at_least = |level| -> String {
+                (0..)
+                    .zip("abcde".chars())
+                    .filter(|(n, _)| state / 3_u32.pow(*n) % 3 >= level)
+                    .map(|it| it.1)
+                    .collect()
+            };
+            let (replicas, in_sync) = (at_least(1), at_least(2));
+            let survivors = in_sync.replace('a', "").len();
+            let [before, after] = ["abcde", "bcde"]
+                .map(|members| inventory(members, vec![group(Stream, Some(size), &replicas, &in_sync)]));
+            let plans = [remove(&before, "a", true), remove(&before, "a", false), Ok(restore(&after))];
+            for step in plans.iter().flatten().flatten().flatten() {
+                let is_safe = match step.action {
+                    Action::Delete => survivors * 2 > replicas.len() - 1,
+                    Action::DrainAndStop => !replicas.contains('a') || survivors * 2 > replicas.len(),
+                    Action::Forget => !replicas.contains('a'),
+                    Action::Transfer => in_sync.contains(step.node),
+                    Action::Add => !replicas.contains(step.node),
+                    Action::ConfirmStopped => true,
+                };
+                assert!(is_safe, "{step:?} with replicas {replicas}, in sync {in_sync}");
+            }
+        }
+    }
+
+    fn nodes(letters: &str) -> BTreeSet<String> {
+        letters.chars().map(String::from).collect()
+    }
+
+    fn group(kind: GroupKind, size: Option<usize>, replicas: &str, in_sync: &str) -> Group {
+        let (replicas, in_sync) = (nodes(replicas), nodes(in_sync));
+        let leader = in_sync.first().cloned();
+        Group { kind, vhost: "/".into(), name: "q".into(), size, leader, replicas, in_sync, error: None }
+    }
+
+    fn inventory(members: &str, groups: Vec<Group>) -> Inventory {
+        Inventory { members: nodes(members), available: nodes(members), default_quorum_size: 3, groups }
+    }
+
+    fn summary(plan: &Plan<'_>) -> String {
+        let steps: Vec<_> =
+            plan.iter().flatten().map(|step| format!("{:?} {}", step.action, step.node)).collect();
+        steps.join(", ")
+    }
+}

@@ -1,0 +1,84 @@
+"""RabbitMQ: connection errors, small replica counts, and data that exists on only one node."""
+
+import pytest
+from hosts import consistently, eventually
+
+
+@pytest.mark.parametrize("secure", [False, True], ids=["plain", "secure"])
+def test_connection_errors_name_their_cause(new_cluster, secure):
+    cluster = new_cluster("rabbitmq", secure=secure)
+    cluster.size = 1
+    host = cluster.add_host().start()
+    cluster.wait_for_voters()
+    wrong_cookie = host.write("/etc/chronik-agent/wrong", "wrong\n", 0o600)
+    other_ca, *_ = cluster.certificate("other", authority="other-ca")
+    cases = [
+        ("/etc/chronik-agent/secret", wrong_cookie, "rejected the Erlang cookie"),
+        ("--server-secret-file /etc/chronik-agent/secret", "", "must contain the Erlang cookie"),
+    ]
+    if secure:
+        cases += [
+            ("tls://", "", "requires inter-node TLS"),
+            ("/etc/rabbitmq/ca.pem", other_ca, "UnknownIssuer"),
+            ("--server-cert-file /etc/rabbitmq/node.pem --server-key-file /etc/rabbitmq/node.key", "", "TLS"),
+        ]
+    else:
+        with_tls = f"--server rabbitmq=tls://127.0.0.1:25672 --server-ca-file {other_ca}"
+        cases += [("--server rabbitmq", with_tls, "does not use inter-node TLS")]
+
+    correct = host.commands["agent"]
+    for old, new, cause in cases:
+        host.stop("agent")
+        host.commands["agent"] = correct
+        host.edit("agent", old, new)
+        host.start()
+
+        def check(cause=cause):
+            assert cause in host.troubles()
+
+        eventually(check)
+        assert "voters recover" not in host.run("chronik-agent voters").text
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("version", ["current", "system"])
+def test_small_queues_move_and_the_last_copy_is_kept(new_cluster, version):
+    cluster = new_cluster("rabbitmq", version)
+    rabbit = cluster.kind
+    leader, dying, leaving = cluster.bootstrap()
+    small = [(f"{queue_type}-{size}", queue_type, size) for queue_type in ("quorum", "stream") for size in (1, 2)]
+    for name, queue_type, size in small:
+        rabbit.declare(leaving, "/", name, queue_type, size)
+        rabbit.publish(rabbit.channel(leaving), name, 7)
+    rabbit.declare(leaving, "/", "local", "classic")
+
+    def is_refused(host):
+        result = leader.run(f"chronik-agent voters remove {host.name} --yes --timeout 10s")
+        assert not result.ok and 'only copy of classic queue "local"' in result.text, result.text
+
+    eventually(lambda: is_refused(leaving))
+    rabbit.channel(leaving).queue_delete("local")
+    leader.check(f"chronik-agent voters remove {leaving.name} --yes")
+    leaving.destroy()
+
+    # The agent that removed the node is restarted before it can restore anything.
+    leader.kill("agent")
+    leader.start()
+    cluster.add_host().start()
+    cluster.wait_for_voters()
+    eventually(rabbit.check_replicas)
+    replicas = rabbit.replicas(leader)
+    for name, queue_type, size in small:
+        assert len(replicas[name]) == size, replicas
+        holder = next(host for host in cluster.hosts if f"rabbit@{host.ip}" in replicas[name])
+        assert rabbit.messages(holder, "/", name, queue_type) == {7}
+        rabbit.channel(holder).queue_delete(name)
+
+    rabbit.declare(dying, "/", "local", "classic")
+    dying.destroy()
+    cluster.add_host().start()
+    eventually(lambda: is_refused(dying))
+    consistently(lambda: dying.name in [member["name"] for member in leader.api("/v1/voters")["members"]], 15)
+    rabbit.ctl(leader, "forget_cluster_node", f"rabbit@{dying.ip}")
+    cluster.wait_for_voters()
+    eventually(rabbit.check_replicas)
