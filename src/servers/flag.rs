@@ -75,7 +75,8 @@ impl ServerFlag {
     pub fn is_secure(&self) -> bool {
         match self {
             Self::Chronik(url) | Self::Etcd(url) | Self::Nats(url) | Self::Redis(url) => url.is_secure,
-            Self::RabbitMq(_) | Self::ZooKeeper(_) | Self::Hooks(_) => false,
+            Self::RabbitMq(url) => url.is_secure,
+            Self::ZooKeeper(_) | Self::Hooks(_) => false,
         }
     }
 
@@ -96,6 +97,7 @@ impl ServerFlag {
     pub fn place(&self) -> String {
         match self {
             Self::Chronik(url) | Self::Etcd(url) | Self::Nats(url) | Self::Redis(url) => url.to_string(),
+            Self::RabbitMq(url) if url.is_secure => url.to_string(),
             Self::RabbitMq(url) | Self::ZooKeeper(url) => url.authority(),
             Self::Hooks(dir) => dir.display().to_string(),
         }
@@ -121,6 +123,9 @@ impl FromStr for ServerFlag {
             Kind::Chronik => place.parse().map(Self::Chronik),
             Kind::Etcd => place.parse().map(Self::Etcd),
             Kind::Nats => Url::read(place, nats::SCHEMES).map(Self::Nats),
+            Kind::RabbitMq if place.contains("://") => {
+                Url::read(place, rabbitmq::SCHEMES).map(Self::RabbitMq)
+            }
             Kind::RabbitMq => Url::of_port(place).map(Self::RabbitMq),
             Kind::Redis => Url::read(place, redis::SCHEMES).map(Self::Redis),
             Kind::ZooKeeper => Url::of_port(place).map(Self::ZooKeeper),
