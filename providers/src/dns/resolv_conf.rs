@@ -91,13 +91,16 @@ fn server(text: &str) -> Option<SocketAddr> {
     Some(SocketAddrV6::new(ip.parse().ok()?, DNS_PORT, 0, zone_index(zone)?).into())
 }
 
-/// Number of a link: the kernel tells it below the link's name.
+/// Returns the index of the interface that a zone names. As in the C library, a name takes precedence over a number.
 fn zone_index(zone: &str) -> Option<u32> {
-    zone.parse().ok().or_else(|| {
-        let is_name = !zone.contains('/') && !zone.starts_with('.');
-        let path = is_name.then(|| format!("/sys/class/net/{zone}/ifindex"))?;
-        std::fs::read_to_string(path).ok()?.trim().parse().ok()
-    })
+    // Ask through a socket: `/sys/class/net` may be missing, or may describe another network namespace.
+    #[cfg(target_os = "linux")]
+    if let Ok(socket) = std::os::unix::net::UnixDatagram::unbound()
+        && let Ok(index) = rustix::net::netdevice::name_to_index(&socket, zone)
+    {
+        return Some(index);
+    }
+    zone.parse().ok()
 }
 
 fn domain(text: &str) -> Option<Name> {

@@ -117,6 +117,17 @@ impl Island {
         island
     }
 
+    /// Adds a forwarding name server at `fe80::53%hole`. This namespace's interfaces do not appear in `/sys`.
+    pub(crate) fn serve_link_local(&mut self) {
+        let added = self.enter("ip").args(["addr", "add", "fe80::53/64", "dev", "hole", "nodad"]).status();
+        assert!(added.unwrap().success());
+        let config = self.dir.join("link-local.conf");
+        let interfaces = "  interface: fe80::53%hole\n  access-control: fe80::/10 allow";
+        let text = UNBOUND.replace("MODULES", "iterator").replace("INTERFACES", interfaces);
+        fs::write(&config, text.replace("DIR", self.dir.to_str().unwrap())).unwrap();
+        self.serve(&["unbound", "-d", "-c"], &config, "start of service");
+    }
+
     fn serve(&mut self, command: &[&str], file: &Path, ready: &'static str) {
         let (server, _) = Daemon::start(self.enter(command[0]).args(&command[1..]).arg(file), ready);
         self.servers.push(server);

@@ -93,3 +93,18 @@ fn the_error_says_whose_fault_it_is() {
         "error: dns: no name server answers for m.svc.test.: 127.0.0.1 is no name server: the port is closed";
     assert_eq!(island.provider("provider=dns name=m.svc.test"), [sentence]);
 }
+
+#[test]
+fn a_link_local_name_server_is_reached_through_its_interface() {
+    let mut island = Island::start();
+    island.serve_link_local();
+    for options in ["", "options use-vc\n"] {
+        island.resolv_conf(&format!("nameserver fe80::53%hole\n{options}"));
+        assert_eq!(island.c_library("m.svc.test").len(), 2, "{options}");
+        assert_eq!(
+            island.provider("provider=dns name=m.svc.test"),
+            ["10.0.0.1:7946", "10.0.0.2:7946"],
+            "{options}"
+        );
+    }
+}
