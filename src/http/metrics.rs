@@ -60,7 +60,17 @@ pub(super) async fn get(State(api): State<Api>, headers: HeaderMap) -> Response 
         (prometheus_text::encode(&mut page, &registry), PROMETHEUS)
     };
     written.expect("writing to a String does not fail");
-    ([(CONTENT_TYPE, kind), (VARY, "accept")], page).into_response()
+    ([(CONTENT_TYPE, kind), (VARY, "accept")], declare_summary(&page)).into_response()
+}
+
+/// Only a summary may have a `quantile` label, and prometheus-client cannot encode one. In both text formats, its quantile
+/// samples look like those of a gauge. `_sum` and `_count` are omitted: they must be cumulative, and these are current values.
+fn declare_summary(page: &str) -> String {
+    page.replacen(
+        "\n# TYPE chronik_agent_rtt_seconds gauge\n",
+        "\n# TYPE chronik_agent_rtt_seconds summary\n",
+        1,
+    )
 }
 
 /// A page of metrics.
@@ -178,7 +188,7 @@ fn members(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     page.gauge("membership_index", help, [(NONE, snapshot.membership.index)])?;
     let mut rtts: Vec<Duration> = members().filter_map(|member| member.rtt).collect();
     rtts.sort_unstable();
-    let help = "Round trips to the members as they were probed last: within which half of them, nine of ten and all answer.";
+    let help = "Quantiles of the latest round-trip time to each member. There is no sum or count.";
     let quantiles = [("0.5", 5), ("0.9", 9), ("1", 10)].into_iter().filter_map(|(name, tenths)| {
         let at = (rtts.len() * tenths).div_ceil(10).checked_sub(1)?;
         Some(([("quantile", name)], rtts[at].as_secs_f64()))
@@ -351,6 +361,6 @@ mod tests {
         let lines = text.lines().filter(|line| !line.starts_with("chronik_agent_log_lines_total"));
         let text: String = lines.map(|line| format!("{line}\n")).collect();
         let expected = include_str!("metrics.txt").replace("VERSION", env!("CARGO_PKG_VERSION"));
-        assert_eq!(text, expected);
+        assert_eq!(declare_summary(&text), expected);
     }
 }

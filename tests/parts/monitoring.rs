@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::need;
 use crate::{
     awaiting::within,
-    cluster::{loopback, start},
+    cluster::{addrs, loopback, start},
     daemon::Daemon,
     founding_api::{established, places},
     running::{Agent, Dir, request},
@@ -40,8 +40,18 @@ fn the_rules_and_the_metrics_are_as_promtool_wants_them() {
         .output()
         .unwrap();
     assert!(tested.status.success(), "{}", String::from_utf8_lossy(&tested.stderr));
-    let agent = Agent::start(&["--bootstrap-expect", "3"]);
-    let shown = agent.get("/metrics").body;
+    let (addrs, seeds) = addrs(2);
+    let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
+    let (agent, _peer) = (start("a", &addrs[0], &flags), start("b", &addrs[1], &flags));
+    // Round-trip times appear only after a peer has been probed.
+    let median = "# TYPE chronik_agent_rtt_seconds summary\nchronik_agent_rtt_seconds{quantile=\"0.5\"} ";
+    let (shown, _) = within(Duration::from_secs(30), || {
+        let page = agent.get("/metrics").body;
+        if page.contains(median) { Ok(page) } else { Err(page) }
+    });
+    let head = "GET /metrics HTTP/1.0\r\nAccept: application/openmetrics-text\r\n";
+    let open = request(&mut TcpStream::connect(agent.http).unwrap(), head, "").body;
+    assert!(open.contains(median) && open.ends_with("# EOF\n"), "{open}");
     let mut tool = Command::new("promtool");
     let tool =
         tool.args(["check", "metrics"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
