@@ -37,6 +37,7 @@ mod state;
 mod stopping;
 mod token_check;
 mod ui;
+mod undated;
 mod untaken;
 mod voters;
 

@@ -101,13 +101,20 @@ impl Clock {
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// The time of day at `instant`.
+    /// The wall-clock time at `instant`, limited to the years 1970 to 9999.
     pub fn wall_at(&self, instant: Instant) -> SystemTime {
-        match instant.checked_duration_since(self.instant) {
+        printable_time(match instant.checked_duration_since(self.instant) {
             Some(after) => self.wall + after,
             None => self.wall - self.instant.duration_since(instant),
-        }
+        })
     }
+}
+
+/// Limits `time` to the range that every date formatter in use accepts. Some of them panic outside it.
+pub(crate) fn printable_time(time: SystemTime) -> SystemTime {
+    /// 9999-12-30T00:00:00Z; jiff's range ends on that day.
+    const LATEST: Duration = Duration::from_secs(253_402_128_000);
+    time.clamp(SystemTime::UNIX_EPOCH, SystemTime::UNIX_EPOCH + LATEST)
 }
 
 /// Writes of the record to the disk since the start.

@@ -111,7 +111,7 @@ impl<'a, 'b> Waiting<'a, 'b> {
         if self.told_at.elapsed() < TELL_AFTER {
             return;
         }
-        let since = humantime::format_rfc3339_seconds(self.since);
+        let since = humantime::format_rfc3339_seconds(crate::snapshot::printable_time(self.since));
         let words = format!("waiting since {since}: {}", shown(&self.lack));
         let is_new = self.lack != self.told;
         if is_new || self.asked_at.is_none_or(|at| at.elapsed() >= ASK_EVERY) {

@@ -8,7 +8,7 @@ use axum::{
     body::Body,
     response::{IntoResponse as _, Response},
 };
-use hyper::{Request, body::Incoming, service::Service as _};
+use hyper::{Request, service::Service as _};
 use hyper_util::service::TowerToHyperService;
 
 use super::{host_check, listener::Arrival, routes, state::Api, token_check, untaken};
@@ -25,8 +25,7 @@ impl Front {
     }
 
     /// Answers a request or refuses it, and counts either.
-    pub(super) async fn answer(&self, request: Request<Incoming>, arrival: Arrival) -> Response {
-        let request = request.map(Body::new);
+    pub(super) async fn answer(&self, request: Request<Body>, arrival: Arrival) -> Response {
         let waits = request.uri().query().is_some_and(|query| query.contains("index="));
         let began = (!waits).then(now);
         let response = if let Some(refusal) = self.refusal(&request, arrival) {

@@ -8,6 +8,7 @@ use std::{
     },
 };
 
+use axum::body::Body;
 use futures_util::FutureExt as _;
 use hyper::{Request, body::Incoming, server::conn::http1};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -24,6 +25,7 @@ use super::{
     front::Front,
     listener::{Arrival, Listener, Stream},
     stopping::Stopping,
+    undated,
 };
 use crate::accepting::{AcceptFailures, Crowd};
 
@@ -96,10 +98,25 @@ async fn converse(
     let has_asked = &AtomicBool::new(false);
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
         has_asked.store(true, Ordering::Relaxed);
-        front.answer(request, arrival).never_error()
+        front.answer(request.map(Body::new), arrival).never_error()
     });
     let mut stream = Box::pin(TimeoutStream::new(stream));
     stream.as_mut().set_write_timeout_pinned(Some(WRITE_STALL_MAX));
+    if undated::is_needed() {
+        let evicted = async {
+            sent_away.await.ok();
+            tokio::time::sleep(HEAD_WITHIN_CROWD).await;
+        };
+        // Boxed, so that ordinary connections do not pay for its memory.
+        Box::pin(async {
+            tokio::select! {
+                _ = undated::serve(stream, arrival, front) => {}
+                () = evicted => {}
+            }
+        })
+        .await;
+        return;
+    }
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())

@@ -1,7 +1,7 @@
 //! A wall clock that is set back a day and forward a year under a running agent: the agent counts by the monotonic clock,
 //! so that no member is called failed, no vote is lost, and its answers keep the times that were right when it started.
 
-use std::{fs, time::Duration};
+use std::{fs, process::Command, time::Duration};
 
 use jiff::Timestamp;
 
@@ -133,6 +133,35 @@ fn a_clock_that_jumps_by_a_day_or_a_year_changes_nothing() {
         assert!(failed_c > 0 && !ever_said(agent, "a", "failed") && !ever_said(agent, "b", "failed"));
     }
     assert!(!ever_said(&c, "a", "failed") && !ever_said(&c, "b", "failed"), "{}", c.log());
+}
+
+#[test]
+fn the_api_and_the_cli_work_before_1970_and_after_9999() {
+    let preload = format!("LD_PRELOAD={}", libfaketime());
+    for (clock, shown) in
+        [("FAKETIME=@1969-12-01 00:00:00", "1970-01-01T"), ("FAKETIME=+8100y", "9999-12-30T")]
+    {
+        let wrapper = ["env", &preload, clock, "FAKETIME_DONT_FAKE_MONOTONIC=1"];
+        let mut agent = Agent::launch_by(&wrapper, Dir::new(), &["--bootstrap-expect", "3"]);
+        for path in ["/livez", "/metrics", "/v1/members", "/v1/bootstrap", "/v1/discovery"] {
+            assert_eq!(agent.get(path).status, 200, "{clock}: {path}");
+        }
+        assert!(agent.get("/v1/self").json()["started"].as_str().unwrap().starts_with(shown));
+        let cli = |args: &[&str]| {
+            let mut command = Command::new("env");
+            command.args(wrapper).arg(env!("CARGO_BIN_EXE_chronik-agent")).args(args).arg(agent.at());
+            command.output().unwrap()
+        };
+        let waited =
+            String::from_utf8(cli(&["wait", "--for", "bootstrap", "--timeout", "4s"]).stderr).unwrap();
+        assert!(waited.contains("waiting") && !waited.contains("panicked"), "{waited}");
+        for command in ["members", "leave"] {
+            let output = cli(&[command]);
+            assert!(output.status.success(), "{output:?}");
+        }
+        assert_eq!(agent.wait_for_end(), 0);
+        assert!(!agent.log().contains("panicked"), "{}", agent.log());
+    }
 }
 
 fn founded(agent: &Agent) -> Result<String, String> {
