@@ -1,22 +1,27 @@
-//! Redis with Sentinel: who follows is the master's own word, who is down that of the Sentinel beside the agent. Servers are known by
-//! their addresses.
+//! Driver for Redis and Valkey with Sentinel. Members are identified by address. The master reports the connected replicas, and
+//! the local Sentinel also remembers those that are down.
 
+mod handover;
 mod list;
 mod port;
+mod removal;
+mod replication;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 
 use self::{
-    list::{Info, fields},
-    port::Port,
+    handover::Handover,
+    list::{Info, Monitor, Role, split},
+    port::{Login, Port},
 };
 use super::{
     driver::{
-        ASK_WITHIN, Answer, Ask, AskError, Changing, DataError, DataPlace, Driver, Fault, Identity,
-        MemberChange, ServerMember,
+        ASK_WITHIN, Answer, Ask, AskError, CHANGE_WITHIN, Changing, DataError, DataPlace, Driver, Fault,
+        Identity, MemberChange, ServerMember, Sight,
     },
+    health::{MemberHealth, Replication},
     kind::{DefaultEndpoint, Facts, Kind, Recovery},
     tls::TlsFiles,
     url::{Schemes, Url},
@@ -37,188 +42,159 @@ const SERVER: DefaultEndpoint = DefaultEndpoint { names: &["redis"], port: 6379 
 const SENTINEL: DefaultEndpoint = DefaultEndpoint { names: &["redis-sentinel"], port: 26379 };
 pub(super) const SCHEMES: Schemes = Schemes { plain: "redis", secure: "rediss", port: 6379 };
 
-/// A newcomer follows as soon as it is started, and its Sentinel votes then.
+/// There are no learners: the Sentinel of a joining server votes as soon as it starts.
 const ABILITY: admission::Kind =
     admission::Kind { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
-/// Time for one question; there are five in an answer at most.
-const QUESTION_WITHIN: Duration = Duration::from_millis(750);
-const _: () = assert!(QUESTION_WITHIN.as_millis() * 5 < ASK_WITHIN.as_millis());
+const NOT_MONITORING: &str = "the local Sentinel must monitor exactly one master; restart it with sentinel/sentinel.conf from the data directory";
 
-/// A Redis beside its agent, and its Sentinel.
+/// The local server and its Sentinel.
 #[derive(Debug)]
 pub(super) struct Redis {
     server: Port,
-    /// The address of the server as its agent announces it, and the port of its Sentinel; `None` for a driver that asks nothing.
+    /// The server's announced address and its Sentinel; `None` if the driver is used only for templates.
     own: Option<(String, Port)>,
-}
-
-/// The word of a Sentinel.
-struct Watched {
-    /// The name under which it watches the master.
-    name: String,
-    master: String,
-    /// All that follow, or have.
-    replicas: Vec<String>,
+    handover: Handover,
 }
 
 impl Redis {
-    /// A Redis at this address, whose agent announces `own`.
+    /// Creates a driver for the server at `url`, whose agent announces `own`.
     pub(super) fn new(url: Url, tls: TlsFiles, own: &Endpoints) -> Self {
         let server = Port { url, tls };
         let sentinel = SENTINEL.of(own).and_then(|(_, address)| server.elsewhere(address).ok());
         let address = SERVER.of(own).map(|(_, address)| address.to_owned());
-        Self { server, own: address.zip(sentinel) }
+        Self { server, own: address.zip(sentinel), handover: Handover::default() }
     }
 
-    fn own(&self) -> Result<(&String, &Port), AskError> {
-        let unknown = || "its agent announces no endpoints `redis` and `redis-sentinel`".to_owned();
-        let own = self.own.as_ref().ok_or_else(|| self.server.fault(Fault::NotUnderstood(unknown())))?;
-        Ok((&own.0, &own.1))
+    fn own(&self) -> Result<&(String, Port), AskError> {
+        let problem = "the agent does not announce the endpoints `redis` and `redis-sentinel`";
+        self.own.as_ref().ok_or_else(|| self.server.fault(Fault::not_understood(problem)))
+    }
+
+    async fn monitor(&self) -> Result<Monitor, AskError> {
+        let (_, sentinel) = self.own()?;
+        sentinel.monitor().await?.ok_or_else(|| sentinel.fault(Fault::refused(NOT_MONITORING)))
+    }
+
+    async fn info_at(&self, address: &str) -> Result<Info, AskError> {
+        self.server.elsewhere(address)?.info().await
     }
 
     async fn answer(&self) -> Result<Answer, AskError> {
         let (me, sentinel) = self.own()?;
-        let own = Info::of(&self.server.ask("INFO", QUESTION_WITHIN).await?);
-        let answer = |leader: Option<&String>, members: Vec<ServerMember>, trouble: Option<String>| Answer {
+        let (local, monitor) = tokio::join!(self.server.info(), sentinel.monitor());
+        let local = local?;
+        let answer = |leader: Option<String>, members: Vec<ServerMember>, trouble: Option<&str>| Answer {
             identity: Identity { group: String::new(), member: me.clone() },
-            version: own.version(),
-            leader: leader.cloned(),
+            version: Some(local.version.clone()),
+            leader,
             index: None,
             list_version: None,
             members,
-            troubles: trouble.into_iter().collect(),
+            troubles: trouble.map(str::to_owned).into_iter().collect(),
         };
-        let alone = |trouble: String| answer(None, vec![member(me, true)], Some(trouble));
-        let watched = match watched(sentinel).await {
-            Ok(watched) => watched,
-            Err(error) => return Ok(alone(format!("its Sentinel at {error}"))),
+        let alone = |trouble: &str| Ok(answer(None, vec![member(me, true)], Some(trouble)));
+        let monitor = match monitor {
+            Ok(Some(monitor)) => monitor,
+            Ok(None) => return alone(NOT_MONITORING),
+            Err(error) if error.fault.is_inconclusive() => return Err(error),
+            Err(error) => return alone(&format!("the local Sentinel at {error}")),
         };
-        let master = own.master().unwrap_or_else(|| me.clone());
-        if own.is_lost() && watched.master != master && watched.master != *me {
-            // Sentinels hear every ten seconds who follows: of one that came after that, none has told it the new master.
-            let (host, port) = watched.master.rsplit_once(':').unwrap_or_default();
-            let follow = format!("REPLICAOF {} {port}", host.trim_matches(['[', ']']));
-            self.server.ask(&follow, QUESTION_WITHIN).await?;
-        }
-        // While another takes over, Sentinels know it first.
-        let info = match &watched.master {
-            other if *other != master => None,
-            _ if master == *me => Some(own.clone()),
-            master => {
-                self.server.elsewhere(master)?.ask("INFO", QUESTION_WITHIN).await.ok().map(|it| Info::of(&it))
-            }
-        };
-        let info = info.filter(Info::takes_writes);
-        let followers: Vec<String> = info.iter().flat_map(Info::followers).collect();
-        // Sentinels ask the master every ten seconds who follows, and forget everybody for a removal. A list without one that is about
-        // to die would be one voter short for good.
-        let is_known = followers.iter().all(|follower| watched.replicas.contains(follower));
-        let up: Vec<String> = info.iter().map(|_| master.clone()).chain(followers).collect();
-        let mut all = [std::slice::from_ref(&watched.master), &watched.replicas, &up].concat();
-        all.sort();
-        all.dedup();
+        let address = &monitor.master.address;
+        let master = self.agreed_master(me, &local, address).await?;
+        let up: BTreeSet<&String> =
+            master.iter().flat_map(|info| info.streaming().chain([address])).collect();
+        let known = monitor.replicas.iter().map(|replica| &replica.address).chain([address]);
+        let all: BTreeSet<&String> = known.chain(up.iter().copied()).collect();
         if !all.contains(me) {
-            return Ok(alone("it follows no master that its Sentinel knows: look at its log".to_owned()));
+            return alone(
+                "the local Sentinel has not discovered this server; if this persists, check both logs",
+            );
         }
-        let members =
-            all.iter().map(|address| member(address, address == me || up.contains(address))).collect();
-        let trouble = info.is_none().then(|| {
-            "it has no master that takes writes: start a majority of the servers, each with its Sentinel"
-                .to_owned()
-        });
-        let leads = info.filter(|_| is_known).map(|_| &master);
-        Ok(answer(leads, members, trouble))
+        let members = all.into_iter().map(|it| member(it, it == me || up.contains(it))).collect();
+        let writable = master.as_ref().filter(|info| info.role == Role::Master { accepts_writes: true });
+        let trouble = "no master accepts writes; start a majority of the servers, each with its Sentinel";
+        // Naming a leader makes the member list authoritative. A replica that died before Sentinel discovered it would drop out of
+        // that list without being replaced.
+        let is_settled =
+            writable.is_some_and(|info| monitor.knows_replicas_of(info)) && !monitor.master.is_failing_over;
+        Ok(answer(is_settled.then(|| address.clone()), members, writable.is_none().then_some(trouble)))
     }
 
-    /// Makes the server here the master, on the word of its Sentinel alone, and has that forget all others. The word is a later one than
-    /// those that their Sentinels may come back with.
-    async fn go_alone(&self) -> Result<(), AskError> {
-        let (_, sentinel) = self.own()?;
-        let Watched { name, .. } = watched(sentinel).await?;
-        if Info::of(&self.server.ask("INFO", QUESTION_WITHIN).await?).master().is_some() {
-            // It takes a second; then this is asked for again.
-            let begun = sentinel.ask(&format!("SENTINEL FAILOVER {name}"), QUESTION_WITHIN).await;
-            let is_under_way = |error: &AskError| matches!(&error.fault, Fault::Refused(words) if words.starts_with("INPROG"));
-            return begun.map(|_| ()).or_else(|error| if is_under_way(&error) { Ok(()) } else { Err(error) });
+    /// Returns the state of the master that Sentinel has `elected`, if it is up and the local server agrees with Sentinel.
+    /// Resolves the two disagreements that Sentinel cannot.
+    async fn agreed_master(&self, me: &str, local: &Info, elected: &str) -> Result<Option<Info>, AskError> {
+        if elected == me {
+            return Ok(local.is_master().then(|| local.clone()));
         }
-        // A master that waits for replicas would take no writes.
-        for command in ["CONFIG SET min-replicas-to-write 0", "CONFIG REWRITE"] {
-            self.server.ask(command, QUESTION_WITHIN).await?;
+        if self.handover.is_pending() {
+            return self.handover.finish(&self.server, split(elected)).await.map(|()| None);
         }
-        for command in [format!("SENTINEL SET {name} quorum 1"), format!("SENTINEL RESET {name}")] {
-            sentinel.ask(&command, QUESTION_WITHIN).await?;
+        let Role::Replica { master, is_linked } = &local.role else { return Ok(None) };
+        if master == elected {
+            return match self.info_at(elected).await {
+                Err(error) if error.fault.is_inconclusive() => Err(error),
+                result => Ok(result.ok()),
+            };
         }
-        Ok(())
+        if !is_linked {
+            // Sentinel never reconfigures a replica that it had not discovered when the master died. Check both servers, because
+            // during a failover it may be the local Sentinel that is out of date.
+            let (old, new) = tokio::join!(self.info_at(master), self.info_at(elected));
+            if old.is_err_and(|error| !error.fault.is_inconclusive())
+                && new.is_ok_and(|info| info.is_master())
+            {
+                let (host, port) = split(elected);
+                self.server.ask(&["REPLICAOF", host, port]).await?;
+                self.server.ask(&["CONFIG", "REWRITE"]).await?;
+            }
+        }
+        Ok(None)
     }
 
-    /// Has every Sentinel forget whoever is down, since it can't forget one alone: `others` may go with `gone`.
-    async fn remove(&self, gone: &str, others: &BTreeSet<String>) -> Result<(), AskError> {
-        let refused = |problem: String| Err(self.server.fault(Fault::Refused(problem)));
-        let answer = self.answer().await?;
+    /// Promotes the local server and makes its Sentinel forget all others. The failover raises the configuration epoch above that
+    /// of any Sentinel that returns.
+    async fn recover(&self) -> Result<(), AskError> {
         let (_, sentinel) = self.own()?;
-        let Watched { name, .. } = watched(sentinel).await?;
-        if answer.leader.as_deref() == Some(gone) {
-            sentinel.ask(&format!("SENTINEL FAILOVER {name}"), QUESTION_WITHIN).await?;
-            return refused("it leads, and another takes over now".to_owned());
+        let name = self.monitor().await?.master.name;
+        if !self.server.info().await?.is_master() {
+            // The reconciler calls again after the promotion.
+            return handover::request_failover(sentinel, &name).await;
         }
-        let may_go = |member: &ServerMember| member.member == gone || others.contains(&member.member);
-        let is_down = |member: &&ServerMember| member.is_up != Some(true) && !may_go(member);
-        if let Some(other) = answer.members.iter().find(is_down) {
-            return refused(format!(
-                "{} is down, and would be forgotten with it: start that first",
-                other.member
-            ));
+        self.server.ask(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await?;
+        self.server.ask(&["CONFIG", "REWRITE"]).await?;
+        sentinel.ask(&["SENTINEL", "SET", &name, "quorum", "1"]).await?;
+        sentinel.ask(&["SENTINEL", "RESET", &name]).await.map(drop)
+    }
+
+    async fn remove(&self, change: &MemberChange) -> Result<(), AskError> {
+        let refused = |problem: &str| Err(self.server.fault(Fault::refused(problem)));
+        let (member, gone) = change.removed().map_err(|fault| self.server.fault(fault))?;
+        let (me, sentinel) = self.own()?;
+        let monitor = self.monitor().await?;
+        if monitor.master.address != *me || monitor.master.is_failing_over {
+            return refused("a failover is in progress");
         }
-        let is_up = answer.members.iter().any(|member| member.member == gone && member.is_up == Some(true));
-        let sentinels = sentinel.ask(&format!("SENTINEL SENTINELS {name}"), QUESTION_WITHIN).await?;
-        let sentinels: Vec<(String, Port)> = fields(&sentinels)
-            .iter()
-            .filter_map(|other| {
-                let address = list::address(other)?;
-                let port = self.server.elsewhere(&address).ok()?;
-                Some((address, port))
-            })
-            .collect();
-        let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
-        let is_beside = |address: &str| host(address) == host(gone);
-        // One that forgot everybody while it took a dead server for the master would hear of no other for good.
-        let late =
-            sentinels.iter().filter(|(address, _)| !is_beside(address)).map(async |(address, port)| {
-                let watched = watched(port).await.ok()?;
-                (Some(&watched.master) != answer.leader.as_ref()).then(|| address.clone())
-            });
-        if let Some(late) = join_all(late).await.into_iter().flatten().next() {
-            return refused(format!("the Sentinel at {late} has not heard of its master yet"));
+        removal::check_others(&self.server, &monitor, member, gone).await?;
+        if member == me {
+            self.handover.run(&self.server, sentinel, &monitor).await?;
+            return refused("the master role was transferred; the new master's agent removes this member");
         }
-        if is_up {
-            // It ends without an answer.
-            self.server.elsewhere(gone)?.ask("SHUTDOWN", QUESTION_WITHIN).await.ok();
-        }
-        let forgotten = sentinels.iter().map(async |(address, port)| {
-            // The Sentinel of one that was stopped has nothing to watch any more.
-            let verb = if is_up && is_beside(address) { "REMOVE" } else { "RESET" };
-            port.ask(&format!("SENTINEL {verb} {name}"), QUESTION_WITHIN).await.ok()
-        });
-        join_all(forgotten).await;
-        sentinel.ask(&format!("SENTINEL RESET {name}"), QUESTION_WITHIN).await.map(|_| ())
+        removal::remove((&self.server, sentinel), &monitor, member, gone).await
+    }
+
+    fn with_timeout<'a, T: 'a>(
+        &'a self,
+        limit: Duration,
+        work: BoxFuture<'a, Result<T, AskError>>,
+    ) -> BoxFuture<'a, Result<T, AskError>> {
+        Box::pin(async move {
+            tokio::time::timeout(limit, work).await.map_err(|_| self.server.fault(Fault::Silent(limit)))?
+        })
     }
 }
 
-async fn watched(sentinel: &Port) -> Result<Watched, AskError> {
-    let masters = sentinel.ask("SENTINEL MASTERS", QUESTION_WITHIN).await?;
-    let masters = fields(&masters);
-    let only = masters.first().filter(|_| masters.len() == 1);
-    let found = only.and_then(|master| Some((master.get("name")?.clone(), list::address(master)?)));
-    let (name, master) = found.ok_or_else(|| {
-        let problem =
-            "it watches no master, or several: start it with sentinel/sentinel.conf in the data directory of Redis";
-        sentinel.fault(Fault::Refused(problem.to_owned()))
-    })?;
-    let replicas = sentinel.ask(&format!("SENTINEL REPLICAS {name}"), QUESTION_WITHIN).await?;
-    Ok(Watched { name, master, replicas: fields(&replicas).iter().filter_map(list::address).collect() })
-}
-
-fn member(address: &str, is_up: bool) -> ServerMember {
+/// A member that is not known to be up may still be synchronising, so its state is left to [`Driver::probe`].
+fn member(address: &str, is_known_up: bool) -> ServerMember {
     ServerMember {
         member: address.to_owned(),
         name: String::new(),
@@ -226,7 +202,7 @@ fn member(address: &str, is_up: bool) -> ServerMember {
         votes: true,
         number: None,
         has_run: None,
-        is_up: Some(is_up),
+        is_up: is_known_up.then_some(true),
     }
 }
 
@@ -240,22 +216,23 @@ impl Driver for Redis {
     }
 
     fn look(&self, place: &DataPlace) -> Result<Option<Identity>, DataError> {
-        let problem = "no file of a Redis says whose it is".to_owned();
+        let problem = "Redis data files do not identify their server".to_owned();
         Err(DataError { path: place.dir.clone(), problem })
     }
 
-    /// Redis has no name for its group.
+    /// Redis has no cluster id.
     fn founded_as(&self, _: &Founding) -> Vec<String> {
         vec![String::new()]
     }
 
     fn values(&self) -> Result<Vec<(&'static str, String)>, AskError> {
-        let password = self.server.password().map_err(|fault| self.server.fault(fault))?;
-        Ok(password.map(|password| ("password", password)).into_iter().collect())
+        let login = self.server.login().map_err(|fault| self.server.fault(fault))?;
+        let Some(Login { user, password }) = login else { return Ok(Vec::new()) };
+        Ok(user.map(|user| ("acl_user", user)).into_iter().chain([("password", password)]).collect())
     }
 
     fn ask(&self) -> Ask<'_> {
-        Box::pin(self.answer())
+        self.with_timeout(ASK_WITHIN, Box::pin(self.answer()))
     }
 
     fn ability(&self) -> Option<admission::Kind> {
@@ -263,13 +240,43 @@ impl Driver for Redis {
     }
 
     fn go_alone(&self) -> Changing<'_> {
-        Box::pin(self.go_alone())
+        self.with_timeout(CHANGE_WITHIN, Box::pin(self.recover()))
+    }
+
+    fn sight<'a>(&'a self, answer: &'a Answer) -> Sight<'a> {
+        Box::pin(async { self.probe(answer).await.up })
+    }
+
+    fn probe<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, MemberHealth> {
+        let checks = join_all(answer.members.iter().map(|member| async move {
+            match member.is_up {
+                Some(is_up) => Ok(is_up),
+                None => self.info_at(&member.member).await.map(|_| true),
+            }
+        }));
+        Box::pin(async move {
+            let mut health = MemberHealth::default();
+            for (result, member) in checks.await.into_iter().zip(&answer.members) {
+                match result {
+                    Ok(true) => {
+                        health.up.insert(member.member.clone());
+                    }
+                    Err(error) if error.fault.is_inconclusive() => {
+                        health.unknown.insert(member.member.clone(), error.to_string());
+                    }
+                    Ok(false) | Err(_) => {}
+                }
+            }
+            health
+        })
+    }
+
+    fn replication<'a>(&'a self, _: &'a Answer) -> BoxFuture<'a, Result<Replication, AskError>> {
+        let check = async { replication::check(&self.server, &self.monitor().await?).await };
+        self.with_timeout(ASK_WITHIN, Box::pin(check))
     }
 
     fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> Changing<'a> {
-        Box::pin(async move {
-            let (member, gone) = change.removed().map_err(|fault| self.server.fault(fault))?;
-            self.remove(member, gone).await
-        })
+        self.with_timeout(CHANGE_WITHIN, Box::pin(self.remove(change)))
     }
 }

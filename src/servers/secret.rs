@@ -8,8 +8,17 @@ use crate::private_file::{self, Owner};
 /// Longest line that is read.
 const MOST: u64 = 512;
 
-/// The one line of the file.
+/// Reads a credential that consists of one line.
 pub(super) fn read(path: &Path) -> Result<String, Fault> {
+    let secret = read_lines(path)?;
+    if secret.lines().count() > 1 {
+        return Err(Fault::Secret(format!("{}: it has more than one line", path.display())));
+    }
+    Ok(secret)
+}
+
+/// Reads a credential that may have several lines, without surrounding whitespace.
+pub(super) fn read_lines(path: &Path) -> Result<String, Fault> {
     let fault = |problem: &dyn std::fmt::Display| Fault::Secret(format!("{}: {problem}", path.display()));
     let file = private_file::open(path, Owner::OursOrRoot).map_err(|refused| match refused {
         private_file::Fault::Io(error) => fault(&error),
@@ -24,7 +33,6 @@ pub(super) fn read(path: &Path) -> Result<String, Fault> {
     file.take(MOST).read_to_string(&mut text).map_err(|error| fault(&error))?;
     match text.trim() {
         "" => Err(fault(&"it is empty")),
-        secret if secret.lines().count() > 1 => Err(fault(&"it has more than one line")),
         secret => Ok(secret.to_owned()),
     }
 }

@@ -19,7 +19,7 @@ use crate::{
 const PAGE: &str = include_str!("../../docs/servers/redis.md");
 const PARTS: [(&str, &str); 2] = [("redis-server", "redis-server"), ("redis-sentinel", "redis-sentinel")];
 
-pub(super) fn site(more: &[&str]) -> Site {
+fn site(more: &[&str]) -> Site {
     need(&PARTS);
     let places = &[("--server redis", "--server redis=redis://ADDR:6379"), ("/var/lib/redis", "DIR/data")];
     Site::of(PAGE, places, more)
@@ -42,7 +42,7 @@ fn ask(addr: &str, commands: &[&str]) -> io::Result<Vec<String>> {
 }
 
 /// Writes numbers at the master, wherever that is; one is acknowledged once another server has it, too.
-pub(super) fn write_at(hosts: &[Host]) -> Writer<u32> {
+fn write_at(hosts: &[Host]) -> Writer<u32> {
     let addrs: Vec<String> = hosts.iter().map(|host| host.addr.clone()).collect();
     let (mut addrs, mut addr) = (addrs.into_iter().cycle(), None);
     Writer::start(move |number| {
@@ -56,7 +56,7 @@ pub(super) fn write_at(hosts: &[Host]) -> Writer<u32> {
 
 /// Checks that each of these numbers is there still, by the word of the server at `host`; returns how many they are.
 #[track_caller]
-pub(super) fn check(writer: Writer<u32>, host: &Host) -> usize {
+fn check(writer: Writer<u32>, host: &Host) -> usize {
     let acknowledged = writer.end();
     let keys: Vec<String> = acknowledged.iter().map(|number| format!("EXISTS k{number}")).collect();
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();

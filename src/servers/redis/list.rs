@@ -1,108 +1,232 @@
-//! Replies of Redis and Sentinel as they write them.
+//! Parsers for the replies of Redis, Valkey and Sentinel. A missing or invalid field is an error, never a default.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, str::FromStr};
 
-use crate::servers::url;
+use crate::servers::{driver::Fault, url};
 
-/// Seconds for which a follower may be silent: as `min-replicas-max-lag` has it, unless it is changed.
-const MOST_LAG: u64 = 10;
-
-/// One server as Sentinel tells it.
-type Told = BTreeMap<String, String>;
+/// Replicas acknowledge every second, and the lag is in whole seconds.
+const MAX_LAG_SECONDS: u64 = 2;
 
 /// The reply to `INFO`.
 #[derive(Debug, Clone)]
-pub(super) struct Info(BTreeMap<String, String>);
+pub(super) struct Info {
+    pub(super) version: String,
+    pub(super) role: Role,
+    /// The replicas that are connected to this server.
+    pub(super) replicas: Vec<Replica>,
+    /// Identifies the history that `offset` refers to.
+    replication_id: String,
+    offset: u64,
+}
+
+/// A server's replication role.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Role {
+    Master {
+        accepts_writes: bool,
+    },
+    /// `is_linked` becomes true only after the initial synchronisation.
+    Replica {
+        master: String,
+        is_linked: bool,
+    },
+}
+
+/// A replica as its master reports it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Replica {
+    pub(super) address: String,
+    /// True if it is online and has acknowledged recently.
+    pub(super) is_streaming: bool,
+}
+
+/// A Sentinel's view of the cluster, including instances that are down.
+#[derive(Debug)]
+pub(super) struct Monitor {
+    pub(super) master: Instance,
+    pub(super) replicas: Vec<Instance>,
+    /// The other Sentinels.
+    pub(super) peers: Vec<Instance>,
+}
+
+/// A server or Sentinel as a Sentinel reports it.
+#[derive(Debug)]
+pub(super) struct Instance {
+    pub(super) name: String,
+    pub(super) address: String,
+    pub(super) is_down: bool,
+    pub(super) is_failing_over: bool,
+}
 
 impl Info {
-    pub(super) fn of(reply: &[String]) -> Self {
-        let lines = reply.iter().flat_map(|text| text.lines());
-        let fields = lines.filter_map(|line| line.split_once(':'));
-        Self(fields.map(|(name, value)| (name.to_owned(), value.trim().to_owned())).collect())
-    }
-
-    pub(super) fn version(&self) -> Option<String> {
-        self.0.get("redis_version").cloned()
-    }
-
-    /// The address of the server that it follows; `None` if it is a master itself.
-    pub(super) fn master(&self) -> Option<String> {
-        Some(url::address(self.0.get("master_host")?, self.0.get("master_port")?))
-    }
-
-    /// True for a follower that does not reach its master.
-    pub(super) fn is_lost(&self) -> bool {
-        self.0.get("master_link_status").is_some_and(|status| status == "down")
-    }
-
-    /// True for a master that has as many followers as it wants for a write.
-    pub(super) fn takes_writes(&self) -> bool {
-        let is_enough = self.0.get("min_slaves_good_slaves").is_none_or(|good| good != "0");
-        self.master().is_none() && is_enough
-    }
-
-    /// The addresses of those that follow and have been heard of late.
-    pub(super) fn followers(&self) -> Vec<String> {
-        let is_numbered =
-            |name: &str| name.strip_prefix("slave").is_some_and(|number| number.parse::<u16>().is_ok());
-        let lines = self.0.iter().filter(|(name, _)| is_numbered(name)).map(|(_, line)| line);
-        let follower = |line: &String| {
-            let fields: BTreeMap<&str, &str> =
-                line.split(',').filter_map(|field| field.split_once('=')).collect();
-            let lag = fields.get("lag")?.parse::<u64>().ok()?;
-            let is_up = fields.get("state") == Some(&"online") && lag <= MOST_LAG;
-            is_up.then(|| Some(url::address(fields.get("ip")?, fields.get("port")?)))?
+    pub(super) fn parse(text: &str) -> Result<Self, Fault> {
+        let fields = Fields(text.lines().filter_map(|line| line.split_once(':')).collect());
+        let role = match fields.get::<String>("role")?.as_str() {
+            "master" => {
+                // The field is present only with `min-replicas-to-write`.
+                let lacks_replicas = fields.0.get("min_slaves_good_slaves") == Some(&"0");
+                Role::Master { accepts_writes: !lacks_replicas && fields.get::<u8>("loading")? == 0 }
+            }
+            "slave" => Role::Replica {
+                master: fields.address("master_host", "master_port")?,
+                is_linked: match fields.get::<String>("master_link_status")?.as_str() {
+                    "up" => true,
+                    "down" => false,
+                    other => return Err(Fault::not_understood(format!("unknown link status {other:?}"))),
+                },
+            },
+            other => return Err(Fault::not_understood(format!("unknown role {other:?}"))),
         };
-        lines.filter_map(follower).collect()
+        let lines = (0..).map_while(|index: u32| fields.0.get(format!("slave{index}").as_str()).copied());
+        Ok(Self {
+            // Valkey reports a fixed `redis_version` for old clients.
+            version: fields.get("valkey_version").or_else(|_| fields.get("redis_version"))?,
+            role,
+            replicas: lines.map(Replica::parse).collect::<Result<_, _>>()?,
+            replication_id: fields.get("master_replid")?,
+            offset: fields.get("master_repl_offset")?,
+        })
+    }
+
+    pub(super) fn is_master(&self) -> bool {
+        matches!(self.role, Role::Master { .. })
+    }
+
+    /// True if this server has finished its initial synchronisation with `master` and is connected.
+    pub(super) fn is_linked_to(&self, master: &Self) -> bool {
+        matches!(self.role, Role::Replica { is_linked: true, .. })
+            && self.replication_id == master.replication_id
+    }
+
+    /// True if this server has every write that `master` had when it replied.
+    pub(super) fn has_caught_up_with(&self, master: &Self) -> bool {
+        self.is_linked_to(master) && self.offset >= master.offset
+    }
+
+    /// The addresses of the replicas that are receiving this server's writes.
+    pub(super) fn streaming(&self) -> impl Iterator<Item = &String> {
+        self.replicas.iter().filter(|replica| replica.is_streaming).map(|replica| &replica.address)
     }
 }
 
-/// The servers in a reply of Sentinel, each a list of names and values that begins with `name`.
-pub(super) fn fields(reply: &[String]) -> Vec<Told> {
-    let mut servers: Vec<Told> = Vec::new();
-    for pair in reply.chunks_exact(2) {
-        if pair[0] == "name" {
-            servers.push(Told::new());
-        }
-        if let Some(server) = servers.last_mut() {
-            server.insert(pair[0].clone(), pair[1].clone());
-        }
+impl Replica {
+    fn parse(line: &str) -> Result<Self, Fault> {
+        let fields = Fields(line.split(',').filter_map(|field| field.split_once('=')).collect());
+        // The lag is negative after the server's clock was set back.
+        let is_recent = fields.get::<i64>("lag")?.unsigned_abs() <= MAX_LAG_SECONDS;
+        let is_streaming = fields.get::<String>("state")? == "online" && is_recent;
+        Ok(Self { address: fields.address("ip", "port")?, is_streaming })
     }
-    servers
 }
 
-/// The address of a server that Sentinel tells of.
-pub(super) fn address(server: &Told) -> Option<String> {
-    Some(url::address(server.get("ip")?, server.get("port")?))
+impl Monitor {
+    /// True if the Sentinel has discovered every streaming replica of `master`. It polls the master every ten seconds.
+    pub(super) fn knows_replicas_of(&self, master: &Info) -> bool {
+        master.streaming().all(|address| self.replicas.iter().any(|known| known.address == *address))
+    }
+}
+
+/// Parses a flattened Sentinel reply: pairs of field and value, in which `name` starts each instance.
+pub(super) fn instances(reply: &[String]) -> Result<Vec<Instance>, Fault> {
+    let pairs: Vec<(&str, &str)> =
+        reply.chunks(2).map(|pair| (pair[0].as_str(), pair.get(1).map_or("", String::as_str))).collect();
+    let parse = |pairs: &[(&str, &str)]| {
+        let fields = Fields(pairs.iter().copied().collect());
+        let flags: String = fields.get("flags")?;
+        let has = |wanted| flags.split(',').any(|flag| flag == wanted);
+        Ok(Instance {
+            name: fields.get("name")?,
+            address: fields.address("ip", "port")?,
+            is_down: has("s_down"),
+            is_failing_over: has("failover_in_progress"),
+        })
+    };
+    pairs.chunk_by(|_, (field, _)| *field != "name").map(parse).collect()
+}
+
+/// Splits `HOST:PORT` into command arguments, without the brackets of an IPv6 address.
+pub(super) fn split(address: &str) -> (&str, &str) {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    (host.trim_matches(['[', ']']), port)
+}
+
+struct Fields<'a>(BTreeMap<&'a str, &'a str>);
+
+impl Fields<'_> {
+    fn get<T: FromStr>(&self, name: &str) -> Result<T, Fault> {
+        let value = self.0.get(name).and_then(|value| value.parse().ok());
+        value.ok_or_else(|| Fault::not_understood(format!("field `{name}` is missing or invalid")))
+    }
+
+    fn address(&self, host: &str, port: &str) -> Result<String, Fault> {
+        Ok(url::address(&self.get::<String>(host)?, self.get::<u16>(port)?))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const MASTER: &str = "# Server\r\nredis_version:7.2.4\r\nloading:0\r\nrole:master\r\nmin_slaves_good_slaves:1\r\n\
+        slave0:ip=fd00::2,port=6379,state=online,offset=9,lag=1\r\n\
+        slave1:ip=10.0.0.3,port=6379,state=online,offset=2,lag=55\r\n\
+        slave2:ip=10.0.0.4,port=6379,state=wait_bgsave,offset=0,lag=0\r\nmaster_replid:aa\r\nmaster_repl_offset:90\r\n";
+    const REPLICA: &str = "redis_version:7.0.15\r\nrole:slave\r\nmaster_host:10.0.0.1\r\nmaster_port:6379\r\n\
+        master_link_status:up\r\nmaster_replid:aa\r\nmaster_repl_offset:90\r\n";
+
     #[test]
-    fn a_master_takes_writes_while_it_is_followed() {
-        // Seen with Redis 7.0.15.
-        let info = |good: u8| {
-            let text = format!(
-                "# Server\r\nredis_version:7.0.15\r\n# Replication\r\nrole:master\r\nconnected_slaves:2\r\n\
-                 min_slaves_good_slaves:{good}\r\nslave0:ip=10.0.0.2,port=6379,state=online,offset=9,lag=1\r\n\
-                 slave1:ip=10.0.0.3,port=6379,state=online,offset=2,lag=55\r\n"
+    fn a_master_accepts_writes_once_loaded_and_replicated() {
+        let master = Info::parse(MASTER).unwrap();
+        assert_eq!(master.role, Role::Master { accepts_writes: true });
+        assert_eq!(master.streaming().collect::<Vec<_>>(), ["[fd00::2]:6379"]);
+        for (from, to) in [("slaves:1", "slaves:0"), ("loading:0", "loading:1")] {
+            assert_eq!(
+                Info::parse(&MASTER.replace(from, to)).unwrap().role,
+                Role::Master { accepts_writes: false }
             );
-            Info::of(&[text])
-        };
-        assert!(info(1).takes_writes() && !info(0).takes_writes());
-        assert_eq!(info(1).followers(), ["10.0.0.2:6379"]);
-        assert_eq!((info(1).master(), info(1).version().as_deref()), (None, Some("7.0.15")));
-        let follower = Info::of(&["role:slave\r\nmaster_host:10.0.0.1\r\nmaster_port:6379\r\n".to_owned()]);
-        assert_eq!((follower.master().as_deref(), follower.takes_writes()), (Some("10.0.0.1:6379"), false));
+        }
     }
 
     #[test]
-    fn servers_that_sentinel_tells_of_begin_with_their_name() {
-        let reply =
-            ["name", "a:1", "ip", "a", "port", "1", "name", "b:2", "ip", "b", "port", "2"].map(str::to_owned);
-        let addresses: Vec<_> = fields(&reply).iter().filter_map(address).collect();
-        assert_eq!(addresses, ["a:1", "b:2"]);
+    fn valkey_reports_its_own_version() {
+        assert_eq!(Info::parse(MASTER).unwrap().version, "7.2.4");
+        assert_eq!(Info::parse(&format!("{MASTER}valkey_version:9.1.0\r\n")).unwrap().version, "9.1.0");
+    }
+
+    #[test]
+    fn catching_up_needs_the_link_the_history_and_the_offset() {
+        let master = Info::parse(MASTER).unwrap();
+        assert!(Info::parse(REPLICA).unwrap().has_caught_up_with(&master));
+        for (from, to) in [(":up", ":down"), (":aa", ":bb"), (":90", ":89")] {
+            assert!(!Info::parse(&REPLICA.replace(from, to)).unwrap().has_caught_up_with(&master), "{to}");
+        }
+    }
+
+    #[test]
+    fn unrecognised_replies_are_inconclusive() {
+        for text in [
+            "OK".to_owned(),
+            MASTER.replace("role:master", "role:witness"),
+            MASTER.replace(",lag=1", ""),
+            REPLICA.replace("master_host", "host"),
+            REPLICA.replace(":up", ":soon"),
+        ] {
+            assert!(Info::parse(&text).unwrap_err().is_inconclusive(), "{text}");
+        }
+        for reply in ["OK", "name a ip a flags slave", "name a ip a port 1"] {
+            assert!(parse_instances(reply).unwrap_err().is_inconclusive(), "{reply}");
+        }
+    }
+
+    #[test]
+    fn each_sentinel_instance_starts_with_its_name() {
+        let found =
+            parse_instances("name x ip a port 1 flags slave name y ip b port 2 flags s_down,slave").unwrap();
+        let found: Vec<_> = found.iter().map(|it| (it.address.as_str(), it.is_down)).collect();
+        assert_eq!(found, [("a:1", false), ("b:2", true)]);
+    }
+
+    fn parse_instances(reply: &str) -> Result<Vec<Instance>, Fault> {
+        instances(&reply.split(' ').map(str::to_owned).collect::<Vec<_>>())
     }
 }

@@ -1,9 +1,11 @@
-//! The port of a Redis or of its Sentinel: one command and its reply.
+//! A RESP client for the port of a Redis server or Sentinel.
 
 use std::time::Duration;
 
 use chronik_providers::Address;
+use tokio::time::timeout;
 
+use super::list::{self, Info, Monitor};
 use crate::servers::{
     driver::{AskError, Fault},
     lines::Lines,
@@ -12,22 +14,33 @@ use crate::servers::{
     url::Url,
 };
 
-/// Most values in one reply: each of a hundred servers has forty.
-const MOST_VALUES: u64 = 10_000;
+/// Timeout for one connection with all its commands. A poll makes up to three in sequence, and has four seconds.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// Additional time to check whether a port that ignored a TLS handshake speaks plain text.
+const PLAIN_TEXT_TIMEOUT: Duration = Duration::from_millis(250);
+/// Maximum number of values in a reply. Sentinel sends about 40 per server.
+const MAX_VALUES: u64 = 10_000;
 
-/// A port that takes commands.
+/// The address of a server or Sentinel, and the files needed to connect to it.
 #[derive(Debug, Clone)]
 pub(super) struct Port {
     pub(super) url: Url,
     pub(super) tls: TlsFiles,
 }
 
+/// The credentials of all servers and Sentinels.
+pub(super) struct Login {
+    /// The ACL user; `None` for the default user.
+    pub(super) user: Option<String>,
+    pub(super) password: String,
+}
+
 impl Port {
-    /// A port elsewhere, with the same scheme and certificates.
+    /// Returns a client for another address, with the same scheme and credentials.
     pub(super) fn elsewhere(&self, address: &str) -> Result<Self, AskError> {
-        let no_address = || self.fault(Fault::not_understood(format!("{address:?} is no HOST:PORT")));
-        let Address { host, port } = address.parse().map_err(|_| no_address())?;
-        let port = port.ok_or_else(no_address)?.get();
+        let invalid = || self.fault(Fault::not_understood(format!("invalid HOST:PORT {address:?}")));
+        let Address { host, port } = address.parse().map_err(|_| invalid())?;
+        let port = port.ok_or_else(invalid)?.get();
         Ok(Self { url: Url { host, port, ..self.url.clone() }, tls: self.tls.clone() })
     }
 
@@ -35,71 +48,146 @@ impl Port {
         AskError { place: self.url.to_string(), path: String::new(), fault }
     }
 
-    /// The values of the reply to a command, in their order: those of lists within lists, too.
-    pub(super) async fn ask(&self, command: &str, within: Duration) -> Result<Vec<String>, AskError> {
-        let asked = tokio::time::timeout(within, self.exchange(command)).await;
-        asked.unwrap_or(Err(Fault::Silent(within))).map_err(|fault| self.fault(fault))
-    }
-
-    /// The password of all servers and Sentinels, if there is a file with one.
-    pub(super) fn password(&self) -> Result<Option<String>, Fault> {
+    /// Reads `--server-secret-file`: either a password, or a user name and a password on two lines.
+    pub(super) fn login(&self) -> Result<Option<Login>, Fault> {
         let Some(path) = &self.tls.secret else { return Ok(None) };
-        let password = secret::read(path)?;
-        // Sentinel writes its file anew without quotes.
-        if password.chars().all(|char| char.is_ascii_graphic() && !"\"'\\".contains(char)) {
-            Ok(Some(password))
-        } else {
-            let problem = "Sentinel keeps no word with spaces, quotes, backslashes or letters beyond ASCII";
-            Err(Fault::Secret(format!("{}: {problem}", path.display())))
+        match secret::read_lines(path)?.lines().collect::<Vec<_>>()[..] {
+            [password] => Ok(Some(Login { user: None, password: password.to_owned() })),
+            [user, password] => {
+                Ok(Some(Login { user: Some(user.to_owned()), password: password.to_owned() }))
+            }
+            _ => Err(Fault::Secret(format!(
+                "{} has more than two lines; write a password, or a user name and then a password",
+                path.display()
+            ))),
         }
     }
 
-    async fn exchange(&self, command: &str) -> Result<Vec<String>, Fault> {
-        let password = self.password()?;
+    /// Returns a server's replication state.
+    pub(super) async fn info(&self) -> Result<Info, AskError> {
+        Info::parse(&self.ask(&["INFO"]).await?.concat()).map_err(|fault| self.fault(fault))
+    }
+
+    /// Returns a Sentinel's view, or `None` unless it monitors exactly one master.
+    pub(super) async fn monitor(&self) -> Result<Option<Monitor>, AskError> {
+        self.with_connection(|mut lines| async move {
+            let masters = list::instances(&call(&mut lines, &["SENTINEL", "MASTERS"]).await?)?;
+            let Ok([master]) = <[_; 1]>::try_from(masters) else { return Ok(None) };
+            let replicas =
+                list::instances(&call(&mut lines, &["SENTINEL", "REPLICAS", &master.name]).await?)?;
+            let peers = list::instances(&call(&mut lines, &["SENTINEL", "SENTINELS", &master.name]).await?)?;
+            Ok(Some(Monitor { master, replicas, peers }))
+        })
+        .await
+    }
+
+    /// Runs a command, which must be safe to repeat, and returns the reply with nested arrays flattened.
+    pub(super) async fn ask(&self, command: &[&str]) -> Result<Vec<String>, AskError> {
+        self.with_connection(|mut lines| async move { call(&mut lines, command).await }).await
+    }
+
+    /// Runs `exchange` on an authenticated connection, and distinguishes a TLS mismatch from a server that is down.
+    async fn with_connection<T, F>(&self, exchange: impl Fn(Lines) -> F) -> Result<T, AskError>
+    where
+        F: Future<Output = Result<T, Fault>>,
+    {
+        let attempt = || Box::pin(async { exchange(self.connect().await?).await });
+        let retried = async {
+            match attempt().await {
+                // Sentinel disconnects all clients when it reconfigures a server. A server that has exited refuses the retry.
+                Err(Fault::Broken(_)) => attempt().await,
+                result => result,
+            }
+        };
+        let fault = match timeout(REQUEST_TIMEOUT, retried).await {
+            Ok(Ok(value)) => return Ok(value),
+            Ok(Err(Fault::Broken(cause))) if self.url.is_secure => {
+                Fault::Tls(format!("{cause}; the server probably requires another client certificate"))
+            }
+            Ok(Err(Fault::Broken(cause))) => Fault::Tls(format!(
+                "{cause}; if the port requires TLS, use --server redis=rediss://HOST:PORT"
+            )),
+            Ok(Err(fault)) => fault,
+            Err(_) => Fault::Silent(REQUEST_TIMEOUT),
+        };
+        // A plain-text port takes a TLS handshake for an incomplete command, so it looks like a server that hangs.
+        let is_suspect = self.url.is_secure && matches!(fault, Fault::Silent(_) | Fault::Tls(_));
+        if is_suspect && self.speaks_plain_text().await {
+            let problem = "the port does not use TLS; enable it, or use --server redis=redis://HOST:PORT";
+            return Err(self.fault(Fault::Tls(problem.to_owned())));
+        }
+        Err(self.fault(fault))
+    }
+
+    async fn connect(&self) -> Result<Lines, Fault> {
         let mut lines = Lines::open(&self.url).await?;
         if self.url.is_secure {
             lines = lines.secured(&self.url, &self.tls).await?;
         }
-        if let Some(password) = password {
-            match reply(&mut lines, &format!("AUTH {password}")).await {
-                // It asks nobody for one.
-                Err(Fault::Refused(words)) if words.contains("without any password") => {}
-                answered => drop(answered?),
+        if let Some(Login { user, password }) = self.login()? {
+            let command: Vec<&str> =
+                ["AUTH"].into_iter().chain(user.as_deref()).chain([&*password]).collect();
+            match call(&mut lines, &command).await {
+                // The server does not require a password.
+                Err(Fault::Refused(text)) if text.contains("without any password") => {}
+                result => drop(result?),
             }
         }
-        reply(&mut lines, command).await
+        Ok(lines)
+    }
+
+    /// Sends an unencrypted `PING`, without credentials.
+    async fn speaks_plain_text(&self) -> bool {
+        let ping = async { call(&mut Lines::open(&self.url).await?, &["PING"]).await };
+        matches!(
+            timeout(PLAIN_TEXT_TIMEOUT, ping).await,
+            Ok(Ok(_) | Err(Fault::Secret(_) | Fault::Refused(_)))
+        )
     }
 }
 
-/// The values of the reply to a command.
-async fn reply(lines: &mut Lines, command: &str) -> Result<Vec<String>, Fault> {
-    lines.send(&format!("{command}\r\n")).await?;
+/// Sends a command as an array of bulk strings, so that arguments need no quoting, and reads the reply.
+async fn call(lines: &mut Lines, command: &[&str]) -> Result<Vec<String>, Fault> {
+    let arguments: Vec<String> =
+        command.iter().map(|text| format!("${}\r\n{text}\r\n", text.len())).collect();
+    lines.send(&format!("*{}\r\n{}", command.len(), arguments.concat())).await?;
     let (mut values, mut left) = (Vec::new(), 1);
     while left > 0 {
         left -= 1;
         let line = lines.line().await?;
-        let number = || {
-            line.get(1..)
-                .and_then(|number| number.parse::<i64>().ok())
-                .ok_or_else(|| Fault::not_understood(&line))
-        };
-        match line.get(..1) {
-            Some("*") => left += u64::try_from(number()?).unwrap_or_default(),
-            Some("$") => match u64::try_from(number()?) {
-                Ok(length) => values.push(String::from_utf8_lossy(&lines.body(length).await?).into_owned()),
-                // Minus one: there is none.
-                Err(_) => values.push(String::new()),
-            },
-            Some("+" | ":") => values.push(line.get(1..).unwrap_or_default().to_owned()),
-            Some("-") if line.starts_with("-NOAUTH") || line.starts_with("-WRONGPASS") => {
-                return Err(Fault::Secret(line.get(1..).unwrap_or_default().to_owned()));
+        let invalid = || Fault::not_understood(format!("{:?}", line.chars().take(80).collect::<String>()));
+        let (kind, text) = line.split_at_checked(1).ok_or_else(invalid)?;
+        match (kind, text) {
+            ("*", "-1") => {}
+            ("$", "-1") => values.push(String::new()),
+            ("*", _) => left += u64::from(text.parse::<u32>().map_err(|_| invalid())?),
+            ("$", _) => {
+                let body = lines.body(text.parse().map_err(|_| invalid())?).await?;
+                values.push(String::from_utf8_lossy(&body).into_owned());
             }
-            Some("-") => return Err(Fault::refused(line.get(1..).unwrap_or_default())),
-            _ => return Err(Fault::not_understood(&line)),
+            ("+" | ":", _) => values.push(text.to_owned()),
+            ("-", _) => return Err(error_reply(text)),
+            _ => return Err(invalid()),
         }
-        if left > MOST_VALUES {
-            return Err(Fault::not_understood("more values than any reply has"));
+        if left > MAX_VALUES {
+            return Err(Fault::not_understood(format!("the reply has more than {MAX_VALUES} values")));
         }
     }
     Ok(values)
+}
+
+fn error_reply(text: &str) -> Fault {
+    match text.split(' ').next() {
+        Some("NOAUTH" | "WRONGPASS") => Fault::Secret(text.to_owned()),
+        Some("NOPERM") => Fault::Secret(format!("{text}; grant the command to the agent's ACL user")),
+        Some("LOADING") => Fault::Leaderless,
+        _ if text.starts_with("ERR unknown command") => {
+            // The rest repeats the arguments, which may include the password.
+            let error = text.split(',').next().unwrap_or(text);
+            Fault::refused(&format!(
+                "{error}; check the port, and remove any rename-command for this command"
+            ))
+        }
+        _ => Fault::refused(text),
+    }
 }

@@ -1,0 +1,94 @@
+//! Checks that the replicas have the master's data and that the Sentinels could fail over to them.
+
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use tokio::time::{sleep, timeout};
+
+use super::{
+    list::{Info, Monitor},
+    port::Port,
+};
+use crate::servers::{driver::AskError, health::Replication};
+
+/// Time for a replica to reach an offset. It exceeds the request timeout, so that a dead host is reported as such.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Interval between checks while writes may be paused.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Checks every running replica and Sentinel. Members that are down are left to the membership rules.
+pub(super) async fn check(client: &Port, monitor: &Monitor) -> Result<Replication, AskError> {
+    let master = client.elsewhere(&monitor.master.address)?.info().await?;
+    let (replica, sentinel) = tokio::try_join!(
+        lagging_replica(client, monitor, &master),
+        lagging_sentinel(client, monitor, &master)
+    )?;
+    Ok(replica.or(sentinel).map_or(Replication::Complete, Replication::Pending))
+}
+
+/// Describes a replica that does not reach the offset in `master`, if there is one.
+pub(super) async fn lagging_replica(
+    client: &Port,
+    monitor: &Monitor,
+    master: &Info,
+) -> Result<Option<String>, AskError> {
+    let is_known = |address: &String| monitor.replicas.iter().any(|known| known.address == *address);
+    if let Some(new) = master.replicas.iter().find(|replica| !is_known(&replica.address)) {
+        return Ok(Some(format!("Sentinel has not discovered replica {} yet", new.address)));
+    }
+    let checks = monitor.replicas.iter().map(|replica| async move {
+        let port = client.elsewhere(&replica.address)?;
+        let problem = match timeout(CATCH_UP_TIMEOUT, catch_up(&port, master)).await {
+            Ok(Ok(true)) => return Ok(None),
+            Ok(Ok(false)) => "has not finished synchronising with the master",
+            Err(_) => "is behind the master",
+            Ok(Err(error)) if error.fault.is_inconclusive() => return Err(error),
+            // Sentinel does not promote a replica that it considers down.
+            Ok(Err(_)) if replica.is_down => return Ok(None),
+            Ok(Err(_)) => "does not respond",
+        };
+        Ok(Some(format!("replica {} {problem}", replica.address)))
+    });
+    Ok(try_join_all(checks).await?.into_iter().flatten().next())
+}
+
+/// Waits until a replica has caught up. Returns false immediately if it is not receiving the master's writes.
+async fn catch_up(replica: &Port, master: &Info) -> Result<bool, AskError> {
+    loop {
+        let info = replica.info().await?;
+        if info.has_caught_up_with(master) {
+            return Ok(true);
+        }
+        if !info.is_linked_to(master) {
+            return Ok(false);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Reports if fewer Sentinels than running servers know the current master, its replicas and each other.
+async fn lagging_sentinel(
+    client: &Port,
+    monitor: &Monitor,
+    master: &Info,
+) -> Result<Option<String>, AskError> {
+    let replicas = master.streaming().count();
+    let is_ready = |view: &Monitor| {
+        view.master.address == monitor.master.address
+            && view.knows_replicas_of(master)
+            && view.peers.len() >= replicas
+    };
+    let views =
+        monitor.peers.iter().map(|peer| async move { client.elsewhere(&peer.address)?.monitor().await });
+    let mut ready = usize::from(is_ready(monitor));
+    for view in join_all(views).await {
+        match view {
+            Ok(view) => ready += usize::from(view.as_ref().is_some_and(is_ready)),
+            Err(error) if error.fault.is_inconclusive() => return Err(error),
+            Err(_) => {}
+        }
+    }
+    let servers = replicas + 1;
+    Ok((ready < servers)
+        .then(|| format!("{ready} of {servers} Sentinels are running and have discovered all members")))
+}
