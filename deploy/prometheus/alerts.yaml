@@ -37,6 +37,13 @@ groups:
         annotations:
           summary: "The server beside {{ $labels.instance }} does not answer"
           description: "`chronik-agent self` says what was asked and what came back."
+      - alert: ChronikAgentServerUnknown
+        expr: chronik_agent_server_troubles > 0 unless chronik_agent_server_up
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The agent on {{ $labels.instance }} cannot check its server"
+          description: "Authentication or TLS probably failed. `chronik-agent voters` prints the error and the fix."
       - alert: ChronikAgentServerWaits
         expr: chronik_agent_bootstrap_decision{decision="wait"} == 1
         for: 10m

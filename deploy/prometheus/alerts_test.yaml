@@ -25,6 +25,11 @@ tests:
         values: "2x80"
       - series: 'chronik_agent_server_up{instance="a"}'
         values: "1 0x80"
+      # The server of a is down; only that of b is unknown.
+      - series: 'chronik_agent_server_troubles{instance="a"}'
+        values: "1x80"
+      - series: 'chronik_agent_server_troubles{instance="b"}'
+        values: "1x80"
       - series: 'chronik_agent_bootstrap_decision{instance="a", decision="wait"}'
         values: "1x80"
       - series: 'chronik_agent_provider_failures{instance="a", provider="dns", number="1"}'
@@ -55,3 +60,4 @@ tests:
           - {labels: '{alertname="ChronikAgentServerWaits"}', value: 1}
           - {labels: '{alertname="ChronikAgentProviderFails"}', value: 1}
           - {labels: '{alertname="ChronikAgentDown"}', value: 1}
+          - {labels: '{alertname="ChronikAgentServerUnknown"}', value: 1}
