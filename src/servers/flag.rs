@@ -66,7 +66,7 @@ impl ServerFlag {
             Self::Nats(url) => Box::new(Nats::new(url.clone(), tls.clone(), key)),
             Self::RabbitMq(url) => Box::new(RabbitMq::new(url.clone(), tls.clone())),
             Self::Redis(url) => Box::new(Redis::new(url.clone(), tls.clone(), own)),
-            Self::ZooKeeper(url) => Box::new(ZooKeeper::new(url, tls.secret.clone())),
+            Self::ZooKeeper(url) => Box::new(ZooKeeper::new(url.clone(), tls.clone())),
             Self::Hooks(dir) => Box::new(Hooks::new(dir.clone(), own)),
         }
     }
@@ -74,9 +74,13 @@ impl ServerFlag {
     /// True if it is asked by TLS.
     pub fn is_secure(&self) -> bool {
         match self {
-            Self::Chronik(url) | Self::Etcd(url) | Self::Nats(url) | Self::Redis(url) => url.is_secure,
-            Self::RabbitMq(url) => url.is_secure,
-            Self::ZooKeeper(_) | Self::Hooks(_) => false,
+            Self::Chronik(url)
+            | Self::Etcd(url)
+            | Self::Nats(url)
+            | Self::Redis(url)
+            | Self::RabbitMq(url)
+            | Self::ZooKeeper(url) => url.is_secure,
+            Self::Hooks(_) => false,
         }
     }
 
@@ -97,7 +101,7 @@ impl ServerFlag {
     pub fn place(&self) -> String {
         match self {
             Self::Chronik(url) | Self::Etcd(url) | Self::Nats(url) | Self::Redis(url) => url.to_string(),
-            Self::RabbitMq(url) if url.is_secure => url.to_string(),
+            Self::RabbitMq(url) | Self::ZooKeeper(url) if url.is_secure => url.to_string(),
             Self::RabbitMq(url) | Self::ZooKeeper(url) => url.authority(),
             Self::Hooks(dir) => dir.display().to_string(),
         }
@@ -128,7 +132,7 @@ impl FromStr for ServerFlag {
             }
             Kind::RabbitMq => Url::of_port(place).map(Self::RabbitMq),
             Kind::Redis => Url::read(place, redis::SCHEMES).map(Self::Redis),
-            Kind::ZooKeeper => Url::of_port(place).map(Self::ZooKeeper),
+            Kind::ZooKeeper => zookeeper::parse_address(place).map(Self::ZooKeeper),
             Kind::Hooks if place.starts_with('/') => Ok(Self::Hooks(PathBuf::from(place))),
             Kind::Hooks => {
                 Err("names no directory from the root on: write hooks=/etc/chronik-agent/hooks".to_owned())
@@ -159,6 +163,7 @@ mod tests {
         assert_eq!(flag("hooks=/etc/hooks").unwrap(), "hooks=/etc/hooks");
         assert!(flag("hooks").unwrap_err().starts_with("names no directory") && flag("hooks=x").is_err());
         assert_eq!(flag("zookeeper").unwrap(), "zookeeper=127.0.0.1:2181");
+        assert_eq!(flag("zookeeper=tls://zk1:2281").unwrap(), "zookeeper=tls://zk1:2281");
         assert!(
             flag("zookeeper=http://zk1:2181")
                 .unwrap_err()

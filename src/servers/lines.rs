@@ -1,4 +1,6 @@
-//! A connection to a server whose protocol has lines, and bodies of the length that a line tells: all that is read is bounded.
+//! A size-limited TCP or TLS connection for protocols made of lines and length-prefixed bodies.
+
+use std::io;
 
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader},
@@ -12,64 +14,108 @@ use super::{
     url::Url,
 };
 
-/// Most bytes that are read of one connection: a list of a hundred servers, each with all that is known of it, takes half of it.
-const MOST: u64 = 512 << 10;
+/// Default read limit per connection: twice the size of a detailed list of a hundred servers.
+const MAX_BYTES: u64 = 512 << 10;
 
-/// Bytes in both directions, with TLS or without.
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-/// A connection.
+/// A connection to a server.
 pub(super) struct Lines {
     stream: BufReader<Box<dyn Stream>>,
+    limit: u64,
     /// Bytes that may still be read.
     left: u64,
+    /// True between the TLS handshake and the first reply. A TLS 1.3 server rejects a client certificate only after the client has
+    /// finished its handshake, and the alert can be lost to a connection reset.
+    is_handshake_unconfirmed: bool,
 }
 
 impl Lines {
-    /// Connects, without TLS.
+    /// Connects without TLS.
     pub(super) async fn open(url: &Url) -> Result<Self, Fault> {
         let stream = TcpStream::connect(url.authority()).await.map_err(|error| unreachable(&error))?;
-        Ok(Self { stream: BufReader::new(Box::new(stream)), left: MOST })
+        Ok(Self {
+            stream: BufReader::new(Box::new(stream)),
+            limit: MAX_BYTES,
+            left: MAX_BYTES,
+            is_handshake_unconfirmed: false,
+        })
     }
 
-    /// Goes on with TLS. Nothing that the server has said before waits to be read.
+    /// Upgrades the connection to TLS, discarding any unread plain text.
     pub(super) async fn secured(self, url: &Url, files: &TlsFiles) -> Result<Self, Fault> {
         let stream = tls::secured(self.stream.into_inner(), url, files).await?;
-        Ok(Self { stream: BufReader::new(Box::new(stream)), left: self.left })
+        Ok(Self { stream: BufReader::new(Box::new(stream)), is_handshake_unconfirmed: true, ..self })
+    }
+
+    /// Allows `limit` bytes to be read from now on.
+    pub(super) fn reset_limit(&mut self, limit: u64) {
+        (self.limit, self.left) = (limit, limit);
     }
 
     pub(super) async fn send(&mut self, text: &str) -> Result<(), Fault> {
-        let broken = |error: std::io::Error| Fault::Broken(error.to_string());
-        self.stream.write_all(text.as_bytes()).await.map_err(broken)?;
-        self.stream.flush().await.map_err(broken)
+        self.send_bytes(text.as_bytes()).await
     }
 
-    /// The next line, without its end.
+    pub(super) async fn send_bytes(&mut self, bytes: &[u8]) -> Result<(), Fault> {
+        self.stream.write_all(bytes).await.map_err(|error| self.fault(&error))?;
+        self.stream.flush().await.map_err(|error| self.fault(&error))
+    }
+
+    /// Reads one line and strips its terminator.
     pub(super) async fn line(&mut self) -> Result<String, Fault> {
         let mut line = Vec::new();
         let read = (&mut self.stream).take(self.left).read_until(b'\n', &mut line).await;
-        self.count(read.map_err(|error| Fault::Broken(error.to_string()))?, line.ends_with(b"\n"))?;
+        self.finish_read(read, line.ends_with(b"\n"))?;
         Ok(String::from_utf8_lossy(&line).trim_end().to_owned())
     }
 
-    /// A body of this length, and the end of a line behind it.
+    /// Reads a body of `length` bytes and the CRLF that follows it.
     pub(super) async fn body(&mut self, length: u64) -> Result<Vec<u8>, Fault> {
-        let mut body = Vec::new();
-        let wanted = length.saturating_add(2).min(self.left);
-        let read = (&mut self.stream).take(wanted).read_to_end(&mut body).await;
-        self.count(read.map_err(|error| Fault::Broken(error.to_string()))?, body.ends_with(b"\r\n"))?;
-        body.truncate(body.len().saturating_sub(2));
+        let body = self.bytes(length).await?;
+        if self.bytes(2).await? != b"\r\n" {
+            return Err(Fault::not_understood("a message does not have its declared length"));
+        }
         Ok(body)
     }
 
-    /// Counts what was read; an end that is missing means that there was too much, or that the server has ended.
-    fn count(&mut self, read: usize, is_whole: bool) -> Result<(), Fault> {
-        self.left = self.left.saturating_sub(u64::try_from(read).unwrap_or(u64::MAX));
-        match (is_whole, self.left) {
+    /// Reads exactly `length` bytes.
+    pub(super) async fn bytes(&mut self, length: u64) -> Result<Vec<u8>, Fault> {
+        let mut bytes = Vec::new();
+        let read = (&mut self.stream).take(length.min(self.left)).read_to_end(&mut bytes).await;
+        self.finish_read(read, bytes.len() as u64 == length)?;
+        Ok(bytes)
+    }
+
+    /// Reads until the server closes the connection. An empty reply is an error.
+    pub(super) async fn until_closed(&mut self) -> Result<Vec<u8>, Fault> {
+        let mut bytes = Vec::new();
+        let read = (&mut self.stream).take(self.left).read_to_end(&mut bytes).await;
+        self.finish_read(read, (1..self.left).contains(&(bytes.len() as u64)))?;
+        Ok(bytes)
+    }
+
+    /// Charges a read to the limit. An incomplete read has reached either the limit or the end of the stream.
+    fn finish_read(&mut self, read: io::Result<usize>, is_complete: bool) -> Result<(), Fault> {
+        let read = read.map_err(|error| self.fault(&error))?;
+        self.is_handshake_unconfirmed &= read == 0;
+        self.left = self.left.saturating_sub(read as u64);
+        match (is_complete, self.left) {
             (true, _) => Ok(()),
-            (false, 0) => Err(Fault::TooLong(usize::try_from(MOST).unwrap_or(usize::MAX))),
-            (false, _) => Err(Fault::Broken("it closed the connection".to_owned())),
+            (false, 0) => Err(Fault::TooLong(usize::try_from(self.limit).unwrap_or(usize::MAX))),
+            (false, _) => Err(self.fault(&io::Error::other("it closed the connection"))),
+        }
+    }
+
+    fn fault(&self, error: &io::Error) -> Fault {
+        // rustls reports alerts and malformed records as `InvalidData`; a socket never does.
+        if error.kind() == io::ErrorKind::InvalidData {
+            Fault::Tls(error.to_string())
+        } else if self.is_handshake_unconfirmed {
+            Fault::Tls(format!("the server may have rejected the client certificate: {error}"))
+        } else {
+            Fault::Broken(error.to_string())
         }
     }
 }

@@ -1,19 +1,23 @@
-//! ZooKeeper, 3.5 or later: asked by four-letter words, its members changed as its own client changes them.
+//! The driver for ZooKeeper 3.5 or later. It reads state with four-letter words and changes members with `reconfig`.
 
 mod data;
 mod list;
 mod port;
 mod session;
 
-use std::{collections::BTreeMap, path::PathBuf, str::FromStr, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use data_encoding::BASE64;
-use futures_util::future::{join, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
 use sha1::{Digest as _, Sha1};
+use tokio::{
+    net::TcpStream,
+    time::{sleep, timeout},
+};
 
 use self::{
     list::{CLIENT, ELECTION, List, PEER, Server},
-    port::Port,
+    port::{Port, SCHEMES},
     session::Reconfiguration,
 };
 use super::{
@@ -21,9 +25,11 @@ use super::{
         ASK_WITHIN, Answer, Ask, AskError, CHANGE_WITHIN, Changing, DataError, DataPlace, Driver, Fault,
         Identity, MemberChange, SIGHT_WITHIN, ServerMember,
     },
+    health::MemberHealth,
     kind::{DataWords, Facts, Kind, Recovery},
     secret,
-    url::Url,
+    tls::TlsFiles,
+    url::{Url, authority},
 };
 use crate::{admission, bootstrap::Founding, node::Endpoints};
 
@@ -39,53 +45,71 @@ pub(super) const FACTS: Facts = Facts {
     recovery: Some(Recovery::Start),
 };
 
-/// Time for the list.
-const QUESTION_WITHIN: Duration = Duration::from_millis(1_300);
-const _: () = assert!(QUESTION_WITHIN.as_millis() + SIGHT_WITHIN.as_millis() < ASK_WITHIN.as_millis());
-/// Question for its state, its version and its last transaction: the only one that is allowed unless the configuration names others.
+/// Timeout for reading the configuration.
+const CONF_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for a TCP connection to the election port of a host that has just refused another one.
+const ELECTION_PORT_TIMEOUT: Duration = Duration::from_millis(300);
+const _: () = assert!(
+    CONF_TIMEOUT.as_millis() + SIGHT_WITHIN.as_millis() + ELECTION_PORT_TIMEOUT.as_millis()
+        < ASK_WITHIN.as_millis()
+);
+/// Polling interval while a new leader takes over; equal to the wait at the end of a ZooKeeper election.
+const HANDOVER_POLL: Duration = Duration::from_millis(200);
+/// Returns the server's mode and version. The only command that is allowed by default.
 const STATUS: &str = "srvr";
-/// Question for its own number and the members.
+/// Returns the server's id and the members.
 const CONFIGURATION: &str = "conf";
 /// As many observers as come; a list is made anew as a whole, with who comes and who goes.
 const ABILITY: admission::Kind =
     admission::Kind { learner_room: usize::MAX, can_swap: true, admits_beside_the_dead: true };
 
-/// A ZooKeeper beside its agent.
+/// The local ZooKeeper server.
 #[derive(Debug)]
 pub(super) struct ZooKeeper {
     port: Port,
-    /// The file with the password of `super`.
-    secret: Option<PathBuf>,
 }
 
-/// The part of a server, and its version, by its own word.
+/// The `srvr` reply of a server that is part of a quorum.
 #[derive(Debug, PartialEq, Eq)]
 struct Status {
     leads: bool,
     version: Option<String>,
 }
 
+/// Parses the address in `--server zookeeper=ADDRESS`.
+pub(super) fn parse_address(text: &str) -> Result<Url, String> {
+    match text.strip_prefix("tls://") {
+        Some(address) => Ok(Url { schemes: SCHEMES, is_secure: true, ..Url::of_port(address)? }),
+        None => Url::of_port(text),
+    }
+}
+
 impl ZooKeeper {
-    /// A ZooKeeper whose clients are at this address.
-    pub(super) fn new(url: &Url, secret: Option<PathBuf>) -> Self {
-        Self { port: Port { host: url.host.clone(), port: url.port }, secret }
+    pub(super) fn new(url: Url, files: TlsFiles) -> Self {
+        Self { port: Port { url, files } }
     }
 
     async fn answer(&self) -> Result<Answer, AskError> {
-        // The list first: who serves is seen after it.
-        let list = self.list().await?;
-        let others = list.servers.iter().filter(|server| server.id != list.me).map(async |server| {
-            let status = status(&list.port(server)?, SIGHT_WITHIN).await.ok();
-            Some((server.id, status?))
-        });
-        let (own, others) = join(status(&self.port, SIGHT_WITHIN), join_all(others)).await;
+        // Read the configuration first, so that each status is at least as recent.
+        let list = configuration(&self.port).await?;
+        let others = list.servers.iter().filter(|server| server.id != list.me);
+        let others = others.map(async |server| (server.id, self.peer_status(&list, server).await));
+        let (own, others) = join(status(&self.port), join_all(others)).await;
         let own = own?;
         let version = own.version.clone();
-        let serving: BTreeMap<u16, Status> = others.into_iter().flatten().chain([(list.me, own)]).collect();
-        // A follower does not say whom it follows.
-        let leader = serving.iter().find(|(_, status)| status.leads);
+        let statuses: BTreeMap<_, _> = others.into_iter().chain([(list.me, Ok(own))]).collect();
+        // A follower does not report its leader.
+        let leader = statuses.iter().find(|(_, status)| status.as_ref().is_ok_and(|status| status.leads));
+        let mut errors = statuses.values().filter_map(|status| status.as_ref().err());
+        if let (None, Some(error)) = (leader, errors.find(|error| error.fault.is_inconclusive())) {
+            // The local server is serving, so a leader exists. Reporting none would look like a lost quorum.
+            return Err(error.clone());
+        }
         let member = |server: &Server| ServerMember {
-            is_up: Some(serving.contains_key(&server.id)),
+            is_up: statuses.get(&server.id).and_then(|status| match status {
+                Err(error) if error.fault.is_inconclusive() => None,
+                status => Some(status.is_ok()),
+            }),
             ..ServerMember::from(server)
         };
         Ok(Answer {
@@ -99,13 +123,50 @@ impl ZooKeeper {
         })
     }
 
-    async fn list(&self) -> Result<List, AskError> {
-        let answer = self.port.word(CONFIGURATION, QUESTION_WITHIN).await?;
-        answer.parse().map_err(|problem| self.port.fault(CONFIGURATION, Fault::NotUnderstood(problem)))
+    fn peer_port(&self, list: &List, server: &Server) -> Result<Port, AskError> {
+        let (host, port) = list.client_address(server, self.port.url.is_secure).ok_or_else(|| {
+            self.port.fault(CONFIGURATION, Fault::not_understood(format!("{server} has no client port")))
+        })?;
+        Ok(Port { url: Url { host, port, ..self.port.url.clone() }, files: self.port.files.clone() })
+    }
+
+    /// The status of another member. A closed client port means down only if the election port is closed too.
+    async fn peer_status(&self, list: &List, server: &Server) -> Result<Status, AskError> {
+        let port = self.peer_port(list, server)?;
+        let status = status(&port).await;
+        if let Err(AskError { fault: Fault::Unreachable(error), .. }) = &status
+            && let Some(election) = server.places.first().map(|place| authority(&place.host, place.elections))
+            && let Ok(Ok(_)) = timeout(ELECTION_PORT_TIMEOUT, TcpStream::connect(election)).await
+        {
+            let problem =
+                format!("{error}, but its election port is open; let all agents reach the client port");
+            return Err(port.fault(STATUS, Fault::Refused(problem)));
+        }
+        status
+    }
+
+    /// Repeats the inconclusive check of a member to get its error, which an [`Answer`] cannot carry.
+    async fn explain(&self, member: &ServerMember) -> Option<AskError> {
+        let list = configuration(&self.port).await.ok()?;
+        self.peer_status(&list, list.server(member.number?)?).await.err()
+    }
+
+    /// Waits until another member serves a newer configuration than `before`, without the local server.
+    async fn await_handover(&self, before: &List) {
+        let others = before.servers.iter().filter(|server| server.id != before.me);
+        let ports: Vec<_> = others.filter_map(|server| self.peer_port(before, server).ok()).collect();
+        loop {
+            sleep(HANDOVER_POLL).await;
+            let lists = join_all(ports.iter().map(configuration)).await;
+            if lists.iter().flatten().any(|it| it.version > before.version && it.server(before.me).is_none())
+            {
+                return;
+            }
+        }
     }
 
     async fn change_members(&self, change: &MemberChange, version: Option<u64>) -> Result<(), AskError> {
-        let list = self.list().await?;
+        let list = configuration(&self.port).await?;
         let refused = |problem: &str| self.port.fault(CONFIGURATION, Fault::Refused(problem.to_owned()));
         let version = version.unwrap_or(list.version);
         if list.version != version {
@@ -136,11 +197,18 @@ impl ZooKeeper {
             leaving: leaving.map(|id| id.to_string()),
             version,
         };
-        session::reconfigure(&self.port, self.password()?.as_deref(), &change, CHANGE_WITHIN).await
+        let result = session::reconfigure(&self.port, self.password()?.as_deref(), &change).await;
+        // ZooKeeper has no separate leadership transfer. A leader that commits its own removal designates a successor and drops
+        // its clients, often before it has replied.
+        if leaving == Some(list.me) && matches!(result, Err(AskError { fault: Fault::Broken(_), .. })) {
+            self.await_handover(&list).await;
+            return Ok(());
+        }
+        result
     }
 
     fn password(&self) -> Result<Option<String>, AskError> {
-        let password = self.secret.as_deref().map(secret::read).transpose();
+        let password = self.port.files.secret.as_deref().map(secret::read).transpose();
         password.map_err(|fault| self.port.fault(CONFIGURATION, fault))
     }
 }
@@ -179,10 +247,11 @@ impl Driver for ZooKeeper {
         vec![String::new()]
     }
 
-    /// The digest of the password of `super`, as its `DigestAuthenticationProvider` has it.
+    /// The digest of the password of `super` in the format of `DigestAuthenticationProvider`, and whether the agent uses TLS.
     fn values(&self) -> Result<Vec<(&'static str, String)>, AskError> {
         let digest = |password| BASE64.encode(&Sha1::digest(format!("super:{password}")));
-        Ok(self.password()?.map(|password| ("super_digest", digest(password))).into_iter().collect())
+        let digest = self.password()?.map(|password| ("super_digest", digest(password)));
+        Ok(digest.into_iter().chain([("agent_uses_tls", self.port.url.is_secure.to_string())]).collect())
     }
 
     fn ask(&self) -> Ask<'_> {
@@ -193,31 +262,70 @@ impl Driver for ZooKeeper {
         Some(ABILITY)
     }
 
+    fn probe<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, MemberHealth> {
+        let unknown = answer.members.iter().filter(|member| member.is_up.is_none());
+        let unknown = join_all(unknown.map(|member| async move {
+            let error = timeout(SIGHT_WITHIN, self.explain(member)).await.ok().flatten();
+            let error =
+                error.map_or_else(|| "its last check was inconclusive".to_owned(), |it| it.to_string());
+            (member.member.clone(), error)
+        }));
+        Box::pin(async {
+            MemberHealth { up: self.sight(answer).await, unknown: unknown.await.into_iter().collect() }
+        })
+    }
+
     fn change<'a>(&'a self, change: &'a MemberChange, on_version: Option<u64>) -> Changing<'a> {
-        Box::pin(self.change_members(change, on_version))
+        Box::pin(async move {
+            let result = timeout(CHANGE_WITHIN, self.change_members(change, on_version)).await;
+            result
+                .unwrap_or_else(|_| Err(self.port.fault(session::RECONFIGURE, Fault::Silent(CHANGE_WITHIN))))
+        })
     }
 }
 
-/// The word of the server at this port on what it does.
-async fn status(port: &Port, within: Duration) -> Result<Status, AskError> {
-    let answer = port.word(STATUS, within).await?;
-    answer.parse().map_err(|problem| port.fault(STATUS, Fault::NotUnderstood(problem)))
+async fn configuration(port: &Port) -> Result<List, AskError> {
+    match port.word(CONFIGURATION, CONF_TIMEOUT).await?.parse() {
+        Ok(list) => Ok(list),
+        Err(problem) => {
+            // A read-only or standalone server lists no members; its mode is the better diagnosis.
+            let by_mode = status(port).await.err();
+            Err(by_mode.unwrap_or_else(|| port.fault(CONFIGURATION, Fault::NotUnderstood(problem))))
+        }
+    }
 }
 
-impl FromStr for Status {
-    type Err = String;
+async fn status(port: &Port) -> Result<Status, AskError> {
+    parse_status(&port.word(STATUS, SIGHT_WITHIN).await?).map_err(|fault| port.fault(STATUS, fault))
+}
 
-    fn from_str(answer: &str) -> Result<Self, String> {
-        let value = |key: &str| answer.lines().find_map(|line| line.strip_prefix(key));
-        let part = value("Mode: ").ok_or_else(|| "it names no mode".to_owned())?;
-        let version = value("Zookeeper version: ");
-        // "3.8.0-${mvngit.commit.id}, built on 2024-12-29 17:54 UTC"
-        let version = version.and_then(|text| text.split(['-', ',']).next()).map(str::to_owned);
-        match part {
-            "leader" => Ok(Self { leads: true, version }),
-            "follower" | "observer" => Ok(Self { leads: false, version }),
-            "standalone" => Err("it stands alone: give it `standaloneEnabled=false`".to_owned()),
-            other => Err(format!("its mode is {other:?}")),
+fn parse_status(reply: &str) -> Result<Status, Fault> {
+    let value = |key: &str| reply.lines().find_map(|line| line.strip_prefix(key));
+    // "3.8.0-${mvngit.commit.id}, built on 2024-12-29 17:54 UTC"
+    let version =
+        value("Zookeeper version: ").and_then(|text| text.split(['-', ',']).next()).map(str::to_owned);
+    match value("Mode: ") {
+        Some("leader") => Ok(Status { leads: true, version }),
+        Some("follower" | "observer") => Ok(Status { leads: false, version }),
+        Some("read-only") => Err(Fault::Leaderless),
+        Some("standalone") => Err(Fault::not_understood("it runs standalone; set `standaloneEnabled=false`")),
+        Some(mode) => Err(Fault::not_understood(format!("unknown mode {mode:?}"))),
+        None => {
+            Err(Fault::not_understood(format!("no mode in {:?}", reply.chars().take(80).collect::<String>())))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_known_mode_is_up_or_down() {
+        assert_eq!(parse_status("Mode: observer\n"), Ok(Status { leads: false, version: None }));
+        assert_eq!(parse_status("Mode: read-only\n"), Err(Fault::Leaderless));
+        for reply in ["Mode: witness\n", "Mode: standalone\n", "HTTP/1.1 400 Bad Request"] {
+            assert!(parse_status(reply).unwrap_err().is_inconclusive(), "{reply}");
         }
     }
 }

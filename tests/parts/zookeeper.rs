@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{awaiting::within, cluster, founding_api::LOOK, running::run};
 
-pub(super) fn site(more: &[&str]) -> Site {
+fn site(more: &[&str]) -> Site {
     need(&[("java", "default-jre-headless")]);
     let jar = "/usr/share/java/zookeeper.jar";
     assert!(Path::new(jar).exists(), "missing here: {jar} (zookeeper on Debian)");
@@ -84,7 +84,7 @@ impl Client {
 }
 
 /// Writes numbers at these hosts by turns.
-pub(super) fn write_at(hosts: &[Host]) -> Writer<String> {
+fn write_at(hosts: &[Host]) -> Writer<String> {
     let addrs: Vec<String> = hosts.iter().map(|host| host.addr.clone()).collect();
     let mut addrs = addrs.into_iter().cycle();
     let mut client = None;
@@ -99,7 +99,7 @@ pub(super) fn write_at(hosts: &[Host]) -> Writer<String> {
 
 /// Checks that all that was acknowledged is there still, by the word of the server at `host`; returns how much that was.
 #[track_caller]
-pub(super) fn check(writer: Writer<String>, host: &Host) -> usize {
+fn check(writer: Writer<String>, host: &Host) -> usize {
     let acknowledged = writer.end();
     let (names, _) = within(PATIENCE, || {
         Client::open(&host.addr).and_then(|mut client| client.names()).map_err(|error| error.to_string())

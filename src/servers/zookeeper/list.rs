@@ -4,7 +4,6 @@ use std::{fmt, str::FromStr};
 
 use chronik_providers::{Address, Host};
 
-use super::port::Port;
 use crate::{
     node::Endpoints,
     servers::{driver::ServerMember, kind::DefaultEndpoint, url::authority},
@@ -28,8 +27,10 @@ pub(super) struct List {
     /// Version of the list: the transaction that made it.
     pub(super) version: u64,
     pub(super) servers: Vec<Server>,
-    /// The port of its own clients, which counts for members whose line has none.
-    clients: u16,
+    /// The local plain client port, if there is one. It is assumed for members whose line has none.
+    client_port: Option<u16>,
+    /// The local TLS client port, if there is one. It is assumed for all members, because their lines cannot name it.
+    secure_client_port: Option<u16>,
 }
 
 /// One line of the list.
@@ -57,16 +58,22 @@ impl List {
         self.servers.iter().find(|server| server.id == id)
     }
 
-    /// The port on which a member has its clients, as it is reached from other hosts.
-    pub(super) fn port(&self, server: &Server) -> Option<Port> {
-        let own = server.places.first()?.host.clone();
-        let Some(clients) = &server.clients else { return Some(Port { host: own, port: self.clients }) };
-        let Some((host, port)) = clients.rsplit_once(':') else {
-            return Some(Port { host: own, port: clients.parse().ok()? });
+    /// The address at which other hosts reach a member's plain or TLS client port.
+    pub(super) fn client_address(&self, server: &Server, is_secure: bool) -> Option<(Host, u16)> {
+        let peer = server.places.first()?.host.clone();
+        let (host, port) = match server.clients.as_deref().map(|it| it.rsplit_once(':').ok_or(it)) {
+            None => (peer, self.client_port),
+            Some(Err(port)) => (peer, port.parse().ok()),
+            Some(Ok((host, port))) => {
+                let host: Host = host.parse().ok()?;
+                let is_any = matches!(&host, Host::Ip(ip) if ip.is_unspecified());
+                // Another host's loopback address would reach the local server, and make a dead member look alive.
+                let is_unusable = is_any || is_loopback(&host) && !is_loopback(&peer);
+                (if is_unusable { peer } else { host }, port.parse().ok())
+            }
         };
-        let given: Host = host.parse().ok()?;
-        let is_any = matches!(&given, Host::Ip(ip) if ip.is_unspecified());
-        Some(Port { host: if is_any { own } else { given }, port: port.parse().ok()? })
+        // With port unification, the plain port also accepts TLS.
+        Some((host, self.secure_client_port.filter(|_| is_secure).or(port)?))
     }
 
     /// The line of a server that is to come, from what its agent announces. Where it listens for clients is told as of the member
@@ -101,7 +108,15 @@ impl List {
         let place = place(&format!("{address}:{}", port(elections)));
         let place =
             place.ok_or_else(|| format!("the newcomer's agent announces {address} and {elections}"))?;
-        Ok(Server { id: number, places: vec![place], votes, clients: Some(clients) })
+        // A client address in the line opens a plain port, which a TLS-only ensemble must not get.
+        Ok(Server { id: number, places: vec![place], votes, clients: self.client_port.map(|_| clients) })
+    }
+}
+
+fn is_loopback(host: &Host) -> bool {
+    match host {
+        Host::Ip(ip) => ip.is_loopback(),
+        Host::Name(name) => name.as_str() == "localhost",
     }
 }
 
@@ -142,7 +157,9 @@ impl FromStr for List {
             me,
             version: version.map_err(|_| none("version"))?,
             servers: servers.collect::<Result<_, _>>()?,
-            clients: value("clientPort").and_then(|port| port.parse().ok()).unwrap_or_default(),
+            // A disabled port is reported as -1.
+            client_port: value("clientPort").and_then(|port| port.parse().ok()),
+            secure_client_port: value("secureClientPort").and_then(|port| port.parse().ok()),
         };
         if list.servers.is_empty() { Err("it is no member of an ensemble".to_owned()) } else { Ok(list) }
     }
@@ -217,11 +234,23 @@ mod tests {
         assert_eq!((list.me, list.version), (2, 0x1_0000_0012));
         let lines: Vec<String> = list.servers.iter().map(ToString::to_string).collect();
         assert_eq!(lines, ANSWER.lines().filter(|line| line.starts_with("server.")).collect::<Vec<_>>());
-        let ports = list.servers.iter().map(|server| list.port(server).unwrap().to_string());
-        assert_eq!(ports.collect::<Vec<_>>(), ["10.0.0.1:2181", "zk-2:2181", "[::1]:2182"]);
+        assert_eq!(client_addresses(ANSWER, false), ["10.0.0.1:2181", "zk-2:2181", "[::1]:2182"]);
         let members: Vec<ServerMember> = list.servers.iter().map(ServerMember::from).collect();
         assert_eq!((members[1].votes, &members[1].addresses), (false, &vec!["zk-2:2888".to_owned()]));
         assert_eq!(members[2].addresses, ["[::1]:2888", "10.0.0.3:2888"]);
+    }
+
+    #[test]
+    fn other_members_are_asked_on_the_tls_port_and_never_on_loopback() {
+        let answer = ANSWER.replace("Port=-1", "Port=2281").replace("0.0.0.0", "127.0.0.1");
+        assert_eq!(client_addresses(&answer, true), ["10.0.0.1:2281", "zk-2:2281", "[::1]:2281"]);
+        assert_eq!(client_addresses(&answer, false), ["10.0.0.1:2181", "zk-2:2181", "[::1]:2182"]);
+    }
+
+    fn client_addresses(answer: &str, is_secure: bool) -> Vec<String> {
+        let list: List = answer.parse().unwrap();
+        let addresses = list.servers.iter().map(|server| list.client_address(server, is_secure).unwrap());
+        addresses.map(|(host, port)| authority(&host, port)).collect()
     }
 
     #[test]

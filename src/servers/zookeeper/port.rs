@@ -1,72 +1,84 @@
-//! The port on which a ZooKeeper has its clients: four-letter words, each a connection of its own.
+//! A ZooKeeper client port, plain or TLS, and its four-letter-word commands.
 
-use std::{io, time::Duration};
-
-use chronik_providers::Host;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-};
+use std::{fmt, time::Duration};
 
 use crate::servers::{
     driver::{AskError, Fault},
-    request::unreachable,
-    url::authority,
+    lines::Lines,
+    tls::{self, TlsFiles},
+    url::{Schemes, Url},
 };
 
-/// Largest answer that is read: a list of a hundred members takes a tenth of it.
-const MOST: u64 = 64 << 10;
-/// The whole answer of one that is in no quorum, whatever it was asked.
-const SERVES_NOBODY: &str = "This ZooKeeper instance is not currently serving requests";
+/// `tls://HOST:PORT` selects TLS. A plain port is written without a scheme.
+pub(super) const SCHEMES: Schemes = Schemes { plain: "tcp", secure: "tls", port: 2181 };
+/// Read limit per connection: ten times the configuration of a hundred members.
+const MAX_BYTES: u64 = 64 << 10;
+/// The reply to any command while the server is starting or has no quorum.
+const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests";
 
-/// The port of one server's clients.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// One server's client port.
+#[derive(Debug, Clone)]
 pub(super) struct Port {
-    pub(super) host: Host,
-    pub(super) port: u16,
+    pub(super) url: Url,
+    pub(super) files: TlsFiles,
 }
 
 impl Port {
-    /// The answer to a word, which is the end of the connection, too.
+    /// Runs a four-letter word on a new connection.
     pub(super) async fn word(&self, word: &str, within: Duration) -> Result<String, AskError> {
-        let asked = tokio::time::timeout(within, self.ask(word)).await;
-        asked.unwrap_or(Err(Fault::Silent(within))).map_err(|fault| self.fault(word, fault))
+        let reply = match tokio::time::timeout(within, self.run(word)).await {
+            Ok(reply) => reply,
+            Err(_) if self.url.is_secure => Err(Fault::Silent(within)),
+            // A TLS port keeps waiting, because four letters are shorter than a record header.
+            Err(_) => {
+                let url = Url { schemes: SCHEMES, ..self.url.clone() };
+                Err(tls::diagnose(&url, &self.files, Fault::Silent(within)).await)
+            }
+        };
+        reply.map_err(|fault| self.fault(word, fault))
     }
 
-    async fn ask(&self, word: &str) -> Result<String, Fault> {
-        let broken = |error: io::Error| Fault::Broken(error.to_string());
+    async fn run(&self, word: &str) -> Result<String, Fault> {
         let mut stream = self.connect().await?;
-        stream.write_all(word.as_bytes()).await.map_err(broken)?;
-        let mut bytes = Vec::new();
-        stream.take(MOST + 1).read_to_end(&mut bytes).await.map_err(broken)?;
-        if bytes.len() as u64 > MOST {
-            return Err(Fault::TooLong(MOST as usize));
-        }
-        let answer = String::from_utf8_lossy(&bytes).into_owned();
-        if answer.starts_with(SERVES_NOBODY) {
+        let reply = async {
+            stream.send(word).await?;
+            stream.until_closed().await
+        };
+        let reply = match reply.await {
+            Err(Fault::Broken(error)) if !self.url.is_secure => {
+                return Err(Fault::Refused(format!(
+                    "{error}; if the port requires TLS, use tls:// in --server, otherwise check maxClientCnxns"
+                )));
+            }
+            reply => reply?,
+        };
+        let reply = String::from_utf8_lossy(&reply).into_owned();
+        if reply.starts_with(NOT_SERVING) {
             return Err(Fault::Leaderless);
         }
-        if answer.contains("is not in the whitelist") {
-            let remedy = format!(
-                "put `4lw.commands.whitelist=srvr,conf` into zoo.cfg, since it does not know `{word}`"
-            );
-            return Err(Fault::Refused(remedy));
+        if reply.contains("is not in the whitelist") {
+            let error = reply.trim_end().trim_end_matches('.');
+            return Err(Fault::refused(&format!(
+                "{error}; set `4lw.commands.whitelist=srvr,conf` in zoo.cfg"
+            )));
         }
-        Ok(answer)
+        Ok(reply)
     }
 
-    pub(super) async fn connect(&self) -> Result<TcpStream, Fault> {
-        TcpStream::connect(authority(&self.host, self.port)).await.map_err(|error| unreachable(&error))
+    pub(super) async fn connect(&self) -> Result<Lines, Fault> {
+        let mut stream = Lines::open(&self.url).await?;
+        stream.reset_limit(MAX_BYTES);
+        if self.url.is_secure { Box::pin(stream.secured(&self.url, &self.files)).await } else { Ok(stream) }
     }
 
-    /// A fault of an answer, with its place.
-    pub(super) fn fault(&self, asked: &str, fault: Fault) -> AskError {
-        AskError { place: self.to_string(), path: format!(" ({asked})"), fault }
+    /// Adds the address and the request to a fault.
+    pub(super) fn fault(&self, request: &str, fault: Fault) -> AskError {
+        AskError { place: self.to_string(), path: format!(" ({request})"), fault }
     }
 }
 
-impl std::fmt::Display for Port {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&authority(&self.host, self.port))
+impl fmt::Display for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.url.is_secure { self.url.fmt(f) } else { f.write_str(&self.url.authority()) }
     }
 }

@@ -1,26 +1,20 @@
-//! The one request that four-letter words have no word for: a change of the members. A session of its own, over the protocol of
-//! ZooKeeper's clients (`zookeeper.jute`: frames of a length and big-endian fields).
-
-use std::{io, time::Duration};
-
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-};
+//! The `reconfig` request, sent in its own session over the client protocol (`zookeeper.jute`: length-prefixed frames of big-endian
+//! fields).
 
 use super::port::Port;
-use crate::servers::driver::{AskError, Fault};
+use crate::servers::{
+    driver::{AskError, Fault},
+    lines::Lines,
+};
 
 /// Name of the request, for errors.
-const RECONFIGURE: &str = "reconfig";
+pub(super) const RECONFIGURE: &str = "reconfig";
 const OP_CLOSE: i32 = -11;
 const OP_RECONFIGURE: i32 = 16;
 const OP_AUTHENTICATE: i32 = 100;
 const XID_AUTHENTICATE: i32 = -4;
 /// Time after which the server forgets a session that broke off.
 const SESSION_MS: i32 = 6_000;
-/// Largest frame that is read: the new list.
-const MOST: usize = 64 << 10;
 
 /// One change, made whole or not at all.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -33,15 +27,13 @@ pub(super) struct Reconfiguration {
     pub(super) version: u64,
 }
 
-/// Has the members changed by whoever leads; `password` is that of the user `super`.
+/// Applies `change`; `password` is that of the user `super`.
 pub(super) async fn reconfigure(
     port: &Port,
     password: Option<&str>,
     change: &Reconfiguration,
-    within: Duration,
 ) -> Result<(), AskError> {
-    let made = tokio::time::timeout(within, make(port, password, change)).await;
-    made.unwrap_or(Err(Fault::Silent(within))).map_err(|fault| port.fault(RECONFIGURE, fault))
+    make(port, password, change).await.map_err(|fault| port.fault(RECONFIGURE, fault))
 }
 
 async fn make(port: &Port, password: Option<&str>, change: &Reconfiguration) -> Result<(), Fault> {
@@ -98,32 +90,33 @@ impl Frame {
     }
 }
 
-/// Sends a message and reads the answer to it.
-async fn exchange(stream: &mut TcpStream, frame: Frame) -> Result<Vec<u8>, Fault> {
-    let broken = |error: io::Error| Fault::Broken(error.to_string());
-    stream.write_all(&Frame::default().bytes(&frame.0).0).await.map_err(broken)?;
-    let length = usize::try_from(stream.read_i32().await.map_err(broken)?).unwrap_or(usize::MAX);
-    if length > MOST {
-        return Err(Fault::TooLong(MOST));
-    }
-    let mut answer = vec![0; length];
-    stream.read_exact(&mut answer).await.map_err(broken)?;
-    Ok(answer)
+/// Sends a frame and reads the reply.
+async fn exchange(stream: &mut Lines, frame: Frame) -> Result<Vec<u8>, Fault> {
+    stream.send_bytes(&Frame::default().bytes(&frame.0).0).await?;
+    let length = stream.bytes(4).await?.into_iter().fold(0, |length, byte| length << 8 | u64::from(byte));
+    stream.bytes(length).await
 }
 
-/// Reads the code of an answer, which stands behind the number of the request and a transaction.
-fn accepted(answer: &[u8]) -> Result<(), Fault> {
-    let code = answer.get(12..).and_then(|rest| rest.first_chunk::<4>());
-    let code = code.ok_or_else(|| Fault::NotUnderstood("it broke off its answer".to_owned()))?;
-    let refused = |words: &str| Err(Fault::Refused(words.to_owned()));
+/// Checks a reply's error code, which follows the request number and the transaction id.
+fn accepted(reply: &[u8]) -> Result<(), Fault> {
+    let code = reply.get(12..).and_then(|rest| rest.first_chunk::<4>());
+    let code = code.ok_or_else(|| Fault::not_understood("the reply has no error code"))?;
+    let refused = |error: &str| Err(Fault::refused(error));
+    let denied = |error: &str| {
+        Err(Fault::Secret(format!(
+            "{error}: the file must hold the password that matches superDigest in zoo.cfg"
+        )))
+    };
     match i32::from_be_bytes(*code) {
         0 => Ok(()),
-        -8 => refused("it does not understand the list"),
-        -13 => refused("no majority of the new list follows the leader"),
-        -14 => refused("another change is under way"),
-        -102 | -115 => refused("the agent is not `super` there: see --server-secret-file"),
-        -103 => refused("the list has changed since"),
-        -123 => refused("put `reconfigEnabled=true` into its configuration"),
+        -8 => refused("BadArguments: the new configuration is invalid"),
+        -13 => refused("NewConfigNoQuorum: no majority of the new configuration follows the leader"),
+        -14 => refused("ReconfigInProgress: another change is in progress"),
+        -102 => denied("NoAuth"),
+        -103 => refused("BadVersion: the configuration has changed"),
+        -115 => denied("AuthFailed"),
+        -123 => refused("ReconfigDisabled: set `reconfigEnabled=true` in zoo.cfg"),
+        -124 => refused("SessionClosedRequireAuth: add x509 or digest to `enforce.auth.schemes` in zoo.cfg"),
         code => refused(&format!("error {code}")),
     }
 }
