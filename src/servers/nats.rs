@@ -1,21 +1,24 @@
-//! NATS with JetStream: asked through its system account, as a user whose key only the agent beside it has. A server takes its place
-//! among the others by itself when it starts, and leaves it only when it is removed.
+//! The driver for NATS with JetStream. It uses the system account, as an nkey user derived from the agent's key.
+//!
+//! A server joins the meta group by starting, so removal is the only membership change that the driver makes.
 
 mod connection;
+mod handshake;
 mod list;
+mod replication;
 mod user;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
-use serde::Deserialize;
+use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
 
 use self::{
-    connection::{Connection, Greeting},
-    list::{JetStream, Place, Reply, UNNAMED, locate, member_id},
+    connection::{Connection, Reply},
+    handshake::{Dialer, ServerInfo},
+    list::{ClientAddress, Group, JetStream, UNNAMED, member_id, voter},
+    replication::Inventory,
     user::User,
 };
 use super::{
@@ -23,6 +26,7 @@ use super::{
         ASK_WITHIN, Answer, Ask, AskError, CHANGE_WITHIN, Changing, DataError, DataPlace, Driver, Fault,
         Identity, MemberChange, ServerMember,
     },
+    health::{MemberHealth, Replication},
     kind::{DefaultEndpoint, Facts, Kind},
     tls::TlsFiles,
     url::{Schemes, Url, address},
@@ -33,7 +37,7 @@ use crate::{
     signing::NodeKey,
 };
 
-/// The port of clients, by which servers tell who they are, and that of the other servers.
+/// Members are identified by their client port; routes use the second port.
 pub(super) const FACTS: Facts = Facts {
     endpoints: &[
         DefaultEndpoint { names: &["nats"], port: 4222 },
@@ -48,156 +52,183 @@ pub(super) const FACTS: Facts = Facts {
 };
 pub(super) const SCHEMES: Schemes = Schemes { plain: "nats", secure: "tls", port: 4222 };
 
-/// A newcomer votes as soon as it is there, and the leader takes it in whoever else is down.
+/// A new server votes immediately, and can join while another member is down.
 const ABILITY: admission::Kind =
     admission::Kind { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
-/// Time for one question; the leader may be asked anew while it is elected.
-const QUESTION_WITHIN: Duration = Duration::from_millis(1_000);
-/// Time for the answers of all servers, each of which comes within one round trip.
-const ALL_WITHIN: Duration = Duration::from_millis(500);
-const _: () = assert!(QUESTION_WITHIN.as_millis() * 3 + ALL_WITHIN.as_millis() < ASK_WITHIN.as_millis());
-const LIST: &str = "$SYS.REQ.SERVER.PING.JSZ";
-const PLACES: &str = "$SYS.REQ.SERVER.PING.VARZ";
+/// Timeout for the handshake and for each request.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
+/// How long to wait for all servers to answer a broadcast, which takes one round trip.
+const PING_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time that followers get to reach the position their leader reported: several round trips and a disk write.
+const CATCH_UP_TIME: Duration = Duration::from_millis(200);
+const JSZ: &str = "$SYS.REQ.SERVER.PING.JSZ";
+const VARZ: &str = "$SYS.REQ.SERVER.PING.VARZ";
 const REMOVE: &str = "$JS.API.SERVER.REMOVE";
+const STEP_DOWN: &str = "$JS.API.META.LEADER.STEPDOWN";
+const MOVE: &str = "$JS.API.ACCOUNT.STREAM.MOVE";
 
-/// A NATS beside its agent.
+const DISABLED: &str = "JetStream is disabled, or the server was removed from its cluster; check its log. To rejoin a \
+                        removed server, stop it and empty its data directory";
+const NO_LEADER: &str =
+    "JetStream has no leader; start a majority of the servers, and check the server's log";
+const NOT_LISTED: &str = "the leader has not added this server yet; if this persists, check the server's log";
+
+/// The local NATS server.
 #[derive(Debug)]
 pub(super) struct Nats {
-    url: Url,
-    tls: TlsFiles,
-    /// The agent's user; `None` for a driver that asks nothing.
+    dialer: Dialer,
+    /// `None` if the driver is only used offline, as in `exec`.
     user: Option<User>,
 }
 
 impl Nats {
-    /// A NATS at this address, asked by the agent with this key.
     pub(super) fn new(url: Url, tls: TlsFiles, key: Option<&NodeKey>) -> Self {
-        Self { url, tls, user: key.map(User::of) }
+        Self { dialer: Dialer::new(url, tls), user: key.map(User::of) }
     }
 
-    fn fault(&self, path: &str) -> impl Fn(Fault) -> AskError {
-        let place = if path.is_empty() { self.url.to_string() } else { format!("{} {path}", self.url) };
-        move |fault| AskError { place: place.clone(), path: String::new(), fault }
-    }
-
-    async fn connect(&self) -> Result<Connection, AskError> {
-        let opened = Connection::open(&self.url, &self.tls, self.user.as_ref());
-        let opened = tokio::time::timeout(QUESTION_WITHIN, opened).await;
-        opened.unwrap_or(Err(Fault::Silent(QUESTION_WITHIN))).map_err(|fault| {
-            // Its words are "Authorization Violation".
-            let is_unknown = matches!(&fault, Fault::Refused(words) if words.starts_with("Authorization"));
-            let words = "its configuration has to name the agent's user: start it by `chronik-agent exec`";
-            self.fault("")(if is_unknown { Fault::Refused(words.to_owned()) } else { fault })
+    /// Applies a timeout to `operation`, and adds the server's address to its error.
+    fn run<'a, T>(
+        &'a self,
+        within: Duration,
+        operation: impl Future<Output = Result<T, Fault>> + Send + 'a,
+    ) -> BoxFuture<'a, Result<T, AskError>> {
+        Box::pin(async move {
+            let result = timeout(within, operation).await.unwrap_or(Err(Fault::Silent(within)));
+            result.map_err(|fault| AskError { place: self.place(), path: String::new(), fault })
         })
     }
 
-    async fn answer(&self) -> Result<Answer, AskError> {
+    async fn connect(&self) -> Result<Connection, Fault> {
+        let (lines, info) = self.dialer.dial(REQUEST_TIMEOUT).await?;
+        Connection::log_in(lines, info, self.user.as_ref()).await
+    }
+
+    async fn answer(&self) -> Result<Answer, Fault> {
         let mut server = self.connect().await?;
-        let mine = format!("$SYS.REQ.SERVER.{}.JSZ", server.greeting.server_id);
-        let own: Reply<JetStream> =
-            server.question(&mine, &json!({}), QUESTION_WITHIN).await.map_err(self.fault(&mine))?;
-        let Some(meta) = own.data.meta_cluster else {
-            return Ok(alone(
-                &server.greeting,
-                "JetStream is off there, or the server was removed from its cluster: look at its log; one that \
-                 was removed joins again once it was stopped and its directory emptied",
-            ));
-        };
-        if meta.leader.is_empty() {
-            return Ok(alone(
-                &server.greeting,
-                "it has no leader: start a majority of the servers, and look at its log",
-            ));
-        }
-        let leader: Reply<JetStream> = server
-            .question(LIST, &json!({"leader_only": true}), QUESTION_WITHIN)
-            .await
-            .map_err(self.fault(LIST))?;
-        let Some(meta) = leader.data.meta_cluster else {
-            return Err(self.fault(LIST)(Fault::NotUnderstood("the leader has no list".to_owned())));
-        };
+        let subject = format!("$SYS.REQ.SERVER.{}.JSZ", server.info.server_id);
+        let own: Reply<JetStream> = server.request(&subject, &json!({}), REQUEST_TIMEOUT).await?;
+        let Some(own) = own.data.meta_cluster else { return Ok(alone(&server.info, Some(DISABLED))) };
+        let meta = if own.leader.is_empty() { None } else { meta_group(&mut server).await? };
+        let Some(meta) = meta else { return Ok(alone(&server.info, Some(NO_LEADER))) };
         let leader = meta.leader.clone();
         let mut members = meta.members();
-        if members.iter().all(|member| member.member != server.greeting.server_name) {
-            return Ok(alone(
-                &server.greeting,
-                "its leader has not taken it in yet: if that lasts, look at its log",
-            ));
+        if members.iter().all(|member| member.member != server.info.server_name) {
+            return Ok(alone(&server.info, Some(NOT_LISTED)));
         }
-        let places = self.places(&mut server, &members).await?;
-        locate(&mut members, &places);
-        Ok(Answer { leader: Some(leader), members, ..alone(&server.greeting, "") })
-    }
-
-    /// The addresses of those that run, as they tell them to their clients.
-    async fn places(
-        &self,
-        server: &mut Connection,
-        members: &[ServerMember],
-    ) -> Result<BTreeMap<String, String>, AskError> {
-        let mut missing: BTreeSet<&str> = members
-            .iter()
-            .filter(|member| member.is_up == Some(true))
-            .map(|member| member.member.as_str())
-            .collect();
-        let mut places = BTreeMap::new();
-        let request = server.request(PLACES, &json!({})).await.map_err(self.fault(PLACES))?;
-        let all = async {
-            while !missing.is_empty() {
-                let Reply { data } = server.answer::<Reply<Place>>(request).await?;
-                missing.remove(data.server_name.as_str());
-                places.insert(data.server_name, address(&data.host, data.port));
+        let replies = server.gather(VARZ, &json!({}), &not_down(&members), PING_TIMEOUT).await?;
+        for member in &mut members {
+            match replies.get(&member.member) {
+                Some(ClientAddress { host, port }) => member.addresses.push(address(host, port)),
+                // It is either slow or has failed since its last heartbeat.
+                None if member.is_up == Some(true) => member.is_up = None,
+                None => {}
             }
-            Ok(())
-        };
-        // A server that gives no answer in time is known by its name alone.
-        match tokio::time::timeout(ALL_WITHIN, all).await {
-            Ok(Err(fault)) => Err(self.fault(PLACES)(fault)),
-            Ok(Ok(())) | Err(_) => Ok(places),
         }
+        Ok(Answer { leader: Some(leader), members, ..alone(&server.info, None) })
     }
 
-    async fn remove(&self, member: &str) -> Result<(), AskError> {
-        #[derive(Deserialize)]
-        struct Removed {
-            #[serde(default)]
-            success: bool,
-            #[serde(default)]
-            error: Value,
+    async fn check_replication(&self, answer: &Answer) -> Result<Replication, Fault> {
+        if answer.leader.is_none() {
+            return Err(Fault::Leaderless);
         }
-        let id = member.strip_prefix(UNNAMED).map_or_else(|| member_id(member), str::to_owned);
-        let asked = json!({"peer": "", "peer_id": id});
         let mut server = self.connect().await?;
-        let removed: Removed = server
-            .question(REMOVE, &asked, CHANGE_WITHIN - QUESTION_WITHIN)
-            .await
-            .map_err(self.fault(REMOVE))?;
-        let words = removed.error["description"].as_str().unwrap_or("without a word").to_owned();
-        if removed.success { Ok(()) } else { Err(self.fault(REMOVE)(Fault::Refused(words))) }
+        let running = not_down(&answer.members);
+        let members = answer.members.iter().map(|member| member_id(&member.member)).collect();
+        let problem = match inventory(&mut server, &running).await? {
+            Err(problem) => Some(problem),
+            Ok(first) if first.first_problem(&first, &members).is_none() => None,
+            Ok(first) => {
+                sleep(CATCH_UP_TIME).await;
+                let second = inventory(&mut server, &running).await?;
+                second.map_or_else(Some, |second| second.first_problem(&first, &members))
+            }
+        };
+        Ok(problem.map_or(Replication::Complete, Replication::Pending))
+    }
+
+    async fn remove(&self, member: &str) -> Result<(), Fault> {
+        let mut server = self.connect().await?;
+        let meta = meta_group(&mut server).await?.ok_or(Fault::Leaderless)?;
+        // Only the leader reassigns the replicas of a removed server, and NATS 2.10 skips that if it is removed itself.
+        if meta.leader == member {
+            command(&mut server, STEP_DOWN, &json!({})).await?;
+            return Err(Fault::refused("the leader is stepping down first; the next leader removes it"));
+        }
+        let members = meta.members();
+        let running = not_down(&members);
+        if running.contains(member) {
+            evacuate(&mut server, member, &running).await?;
+        }
+        command(&mut server, REMOVE, &json!({"peer": "", "peer_id": member_id(member)})).await
     }
 }
 
-/// The answer of a server that knows of nobody else.
-fn alone(greeting: &Greeting, trouble: &str) -> Answer {
-    let identity = Identity { group: greeting.cluster.clone(), member: greeting.server_name.clone() };
-    let me = ServerMember {
-        member: greeting.server_name.clone(),
-        name: greeting.server_name.clone(),
-        addresses: vec![address(&greeting.host, greeting.port)],
-        votes: true,
-        number: None,
-        has_run: None,
-        is_up: Some(true),
-    };
-    let troubles = Some(trouble).filter(|trouble| !trouble.is_empty());
+/// The meta group as its leader sees it; `None` if no leader replies.
+async fn meta_group(server: &mut Connection) -> Result<Option<Group>, Fault> {
+    let reply = server.request(JSZ, &json!({"leader_only": true}), REQUEST_TIMEOUT).await;
+    if matches!(reply, Err(Fault::Silent(_))) {
+        return Ok(None);
+    }
+    let reply: Reply<JetStream> = reply?;
+    let meta =
+        reply.data.meta_cluster.ok_or_else(|| Fault::not_understood("the leader reports no meta group"))?;
+    Ok(Some(meta).filter(|meta| !meta.leader.is_empty()))
+}
+
+/// Lists the streams and consumers of all accounts. The inner error names a server whose report is missing.
+async fn inventory(
+    server: &mut Connection,
+    running: &BTreeSet<&str>,
+) -> Result<Result<Inventory, String>, Fault> {
+    // The default limit is 1024 accounts.
+    let options =
+        json!({"accounts": true, "streams": true, "consumer": true, "config": true, "limit": i32::MAX});
+    Ok(Inventory::new(server.gather(JSZ, &options, running, REQUEST_TIMEOUT).await?, running))
+}
+
+/// Moves single-replica streams off `member`, and fails until none is left. Removing it would recreate them elsewhere, empty.
+async fn evacuate(server: &mut Connection, member: &str, running: &BTreeSet<&str>) -> Result<(), Fault> {
+    let inventory = inventory(server, running).await?.map_err(Fault::Refused)?;
+    let streams = inventory.unreplicated_on(member);
+    for (name, _) in streams.iter().filter(|(_, is_moving)| !is_moving) {
+        let subject = format!("{MOVE}.{}.{}", name.account, name.stream);
+        let reply = server.request::<Value>(&subject, &json!({"server": member}), REQUEST_TIMEOUT).await;
+        match reply {
+            Err(Fault::Refused(error)) => {
+                return Err(Fault::refused(&format!("cannot move {name}: {error}")));
+            }
+            // The reply comes from the stream's leader, which may have to be elected first.
+            Err(Fault::Silent(_)) => break,
+            reply => drop(reply?),
+        }
+    }
+    streams.first().map_or(Ok(()), |(name, _)| {
+        Err(Fault::refused(&format!("the only replica of {name} is being moved to another server first")))
+    })
+}
+
+/// Sends a JetStream API request that changes the meta group.
+async fn command(server: &mut Connection, subject: &str, body: &Value) -> Result<(), Fault> {
+    let reply: Value = server.request(subject, body, CHANGE_WITHIN).await?;
+    let unconfirmed = || Fault::not_understood(format!("{subject} reports neither success nor an error"));
+    (reply["success"] == true).then_some(()).ok_or_else(unconfirmed)
+}
+
+fn not_down(members: &[ServerMember]) -> BTreeSet<&str> {
+    members.iter().filter(|member| member.is_up != Some(false)).map(|member| member.member.as_str()).collect()
+}
+
+/// An answer that lists only the local server.
+fn alone(info: &ServerInfo, trouble: Option<&str>) -> Answer {
+    let addresses = vec![address(&info.host, info.port)];
     Answer {
-        identity,
-        version: Some(greeting.version.clone()),
+        identity: Identity { group: info.cluster.clone(), member: info.server_name.clone() },
+        version: Some(info.version.clone()),
         leader: None,
         index: None,
         list_version: None,
-        members: vec![me],
-        troubles: troubles.into_iter().map(str::to_owned).collect(),
+        members: vec![ServerMember { addresses, ..voter(info.server_name.clone(), true) }],
+        troubles: trouble.into_iter().map(str::to_owned).collect(),
     }
 }
 
@@ -207,7 +238,7 @@ impl Driver for Nats {
     }
 
     fn place(&self) -> String {
-        self.url.to_string()
+        self.dialer.url.to_string()
     }
 
     fn look(&self, place: &DataPlace) -> Result<Option<Identity>, DataError> {
@@ -221,14 +252,14 @@ impl Driver for Nats {
     }
 
     fn ask(&self) -> Ask<'_> {
-        Box::pin(self.answer())
+        self.run(ASK_WITHIN, self.answer())
     }
 
     fn user(&self) -> Option<String> {
         self.user.as_ref().map(User::name)
     }
 
-    /// A leader that has started anew knows a member that it has not heard since by its id alone.
+    /// A restarted leader knows only the peer id of a member that it has not heard from since.
     fn recognise(&self, answer: &mut Answer, known: &mut dyn Iterator<Item = &ServerId>) {
         let unnamed = |member: &&mut ServerMember| member.member.starts_with(UNNAMED);
         let mut unnamed: Vec<_> = answer.members.iter_mut().filter(unnamed).collect();
@@ -247,7 +278,18 @@ impl Driver for Nats {
         Some(ABILITY)
     }
 
+    fn probe<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, MemberHealth> {
+        let problem = "it sent a recent heartbeat but did not answer a status request";
+        let unknown = answer.members.iter().filter(|member| member.is_up.is_none());
+        let unknown = unknown.map(|member| (member.member.clone(), problem.to_owned())).collect();
+        Box::pin(async move { MemberHealth { up: self.sight(answer).await, unknown } })
+    }
+
+    fn replication<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, Result<Replication, AskError>> {
+        self.run(ASK_WITHIN, self.check_replication(answer))
+    }
+
     fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> Changing<'a> {
-        Box::pin(async move { self.remove(change.removed().map_err(self.fault(""))?.0).await })
+        self.run(CHANGE_WITHIN, async move { self.remove(change.removed()?.0).await })
     }
 }

@@ -20,7 +20,7 @@ use crate::{awaiting::within, founding_api::wait_until, running::run};
 
 const PARTS: [(&str, &str); 1] = [("nats-server", "nats-server")];
 
-pub(super) fn site(more: &[&str]) -> Site {
+fn site(more: &[&str]) -> Site {
     need(&PARTS);
     let places = &[("--server nats", "--server nats=nats://ADDR:4222"), ("/var/lib/nats", "DIR/data")];
     Site::of(include_str!("../../docs/servers/nats.md"), places, more)
@@ -76,7 +76,7 @@ impl Client {
 }
 
 /// Makes a stream on three servers, and writes numbers to it at these hosts, each of which gets a place in it.
-pub(super) fn write_at(hosts: &[Host]) -> Writer<(u32, u64)> {
+fn write_at(hosts: &[Host]) -> Writer<(u32, u64)> {
     let stream = json!({"name": "S", "subjects": ["s"], "num_replicas": 3}).to_string();
     within(PATIENCE, || {
         let made = Client::open(&hosts[0].addr).and_then(|mut it| it.ask("$JS.API.STREAM.CREATE.S", &stream));
@@ -120,7 +120,7 @@ fn wait_until_whole(host: &Host) {
 
 /// Ends a client, and checks that all that was acknowledged is there still; returns how much that was.
 #[track_caller]
-pub(super) fn check(writer: Writer<(u32, u64)>, host: &Host) -> usize {
+fn check(writer: Writer<(u32, u64)>, host: &Host) -> usize {
     let acknowledged = writer.end();
     check_all(&acknowledged, host);
     acknowledged.len()
@@ -209,7 +209,7 @@ fn a_nats_that_does_not_know_its_agent_is_started_by_exec_instead() {
     command.args(["--config", &by_hand]);
     hosts[2].server = Some(Service::start(command));
     wait_until(&hosts[2].agent, "/v1/self", |answer| {
-        answer["driver"]["troubles"].to_string().contains("start it by `chronik-agent exec`")
+        answer["driver"]["troubles"].to_string().contains("start NATS with `chronik-agent exec`")
     });
     hosts[2].kill_server();
     hosts[2].exec();

@@ -1,119 +1,165 @@
-//! One connection to the port of a NATS for its clients: greeted, signed in, and asked by requests, all bounded.
+//! An authenticated NATS client connection that sends requests and collects their replies.
 
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use serde::Deserialize;
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
-use super::user::User;
-use crate::servers::{driver::Fault, lines::Lines, tls::TlsFiles, url::Url};
+use super::{handshake::ServerInfo, user::User};
+use crate::servers::{driver::Fault, lines::Lines};
 
-/// Subject of the answers to this connection.
-const INBOX: &str = "_INBOX.chronik-agent";
+/// Read limit for the replies to one request. Stream reports take about 1 kB per replica, and by default NATS disconnects a client
+/// that has more than this pending (`max_pending`).
+const MAX_REPLY_BYTES: u64 = 64 << 20;
+const USER_FIX: &str = "the system account must list the agent's user: start NATS with `chronik-agent exec`, and \
+                        keep $CHRONIK_AGENT_USER in your own `accounts`";
 
-/// A connection that is signed in.
+/// An authenticated connection.
 pub(super) struct Connection {
     lines: Lines,
-    /// Number of the last request.
-    last: u64,
-    pub(super) greeting: Greeting,
+    /// Prefix of reply subjects. All agents share the system account, so it must be unique in the cluster.
+    inbox: String,
+    /// Number of the latest request.
+    sequence: u64,
+    pub(super) info: ServerInfo,
 }
 
-/// The server's first word on a connection.
-#[derive(Debug, Default, Deserialize)]
-pub(super) struct Greeting {
-    pub(super) server_id: String,
-    pub(super) server_name: String,
-    #[serde(default)]
-    pub(super) version: String,
-    /// The cluster, by its name.
-    #[serde(default)]
-    pub(super) cluster: String,
-    #[serde(default)]
-    pub(super) host: String,
-    #[serde(default)]
-    pub(super) port: u16,
-    #[serde(default)]
-    nonce: String,
-    #[serde(default)]
-    tls_required: bool,
+/// A reply to a `$SYS.REQ.SERVER` request.
+#[derive(Debug, Deserialize)]
+pub(super) struct Reply<T> {
+    server: Sender,
+    pub(super) data: T,
+}
+
+#[derive(Debug, Deserialize)]
+struct Sender {
+    name: String,
 }
 
 impl Connection {
-    /// Connects and signs in.
-    pub(super) async fn open(url: &Url, files: &TlsFiles, user: Option<&User>) -> Result<Self, Fault> {
-        let mut this = Self { lines: Lines::open(url).await?, last: 0, greeting: Greeting::default() };
-        let line = this.line().await?;
-        let greeting =
-            line.strip_prefix("INFO ").ok_or_else(|| Fault::not_understood("it does not greet"))?;
-        this.greeting = serde_json::from_str(greeting).map_err(Fault::not_understood)?;
-        if url.is_secure {
-            // The greeting comes in plain text before TLS.
-            this.lines = this.lines.secured(url, files).await?;
-        } else if this.greeting.tls_required {
-            return Err(Fault::Tls("it wants TLS: write tls:// for nats://".to_owned()));
+    /// Authenticates as `user` if the server has nkey users.
+    pub(super) async fn log_in(lines: Lines, info: ServerInfo, user: Option<&User>) -> Result<Self, Fault> {
+        let mut options = json!({"verbose": false, "pedantic": false, "name": "chronik-agent", "lang": "rust",
+            "version": env!("CARGO_PKG_VERSION"), "protocol": 1, "headers": true, "no_responders": true});
+        if let Some((user, nonce)) = user.zip(info.nonce.as_ref()) {
+            options["nkey"] = user.name().into();
+            options["sig"] = user.sign(nonce).into();
         }
-        this.sign_in(user).await?;
+        let inbox = format!("_INBOX.chronik-agent.{}-{}", info.server_id, info.client_id);
+        let mut this = Self { lines, inbox, sequence: 0, info };
+        this.lines.send(&format!("CONNECT {options}\r\nPING\r\n")).await?;
+        while this.line().await? != "PONG" {}
         Ok(this)
     }
 
-    async fn sign_in(&mut self, user: Option<&User>) -> Result<(), Fault> {
-        let mut options = json!({"verbose": false, "pedantic": false, "name": "chronik-agent", "lang": "rust",
-            "version": env!("CARGO_PKG_VERSION"), "protocol": 1});
-        if let Some(user) = user.filter(|_| !self.greeting.nonce.is_empty()) {
-            options["nkey"] = user.name().into();
-            options["sig"] = user.sign(&self.greeting.nonce).into();
-        }
-        self.lines.send(&format!("CONNECT {options}\r\nSUB {INBOX}.* 1\r\nPING\r\n")).await?;
-        while self.line().await? != "PONG" {}
-        Ok(())
-    }
-
-    /// Sends a request; returns the number by which its answers are known.
-    pub(super) async fn request(&mut self, subject: &str, body: &Value) -> Result<u64, Fault> {
-        self.last += 1;
-        let body = body.to_string();
-        self.lines.send(&format!("PUB {subject} {INBOX}.{} {}\r\n{body}\r\n", self.last, body.len())).await?;
-        Ok(self.last)
-    }
-
-    /// The next answer to a request.
-    pub(super) async fn answer<T: for<'a> Deserialize<'a>>(&mut self, request: u64) -> Result<T, Fault> {
-        loop {
-            let line = self.line().await?;
-            if line == "PING" {
-                self.lines.send("PONG\r\n").await?;
-            }
-            let Some(head) = line.strip_prefix("MSG ") else { continue };
-            let words: Vec<&str> = head.split_ascii_whitespace().collect();
-            let length = words.last().and_then(|length| length.parse::<u64>().ok());
-            let length = length.ok_or_else(|| Fault::not_understood("a message without its length"))?;
-            let body = self.lines.body(length).await?;
-            if words.first().and_then(|subject| subject.rsplit_once('.'))
-                == Some((INBOX, request.to_string().as_str()))
-            {
-                return serde_json::from_slice(&body).map_err(Fault::not_understood);
-            }
-        }
-    }
-
-    /// The one answer to a request that some server has to answer.
-    pub(super) async fn question<T: for<'a> Deserialize<'a>>(
+    /// Sends a request and returns the first reply.
+    pub(super) async fn request<T: DeserializeOwned>(
         &mut self,
         subject: &str,
         body: &Value,
         within: Duration,
     ) -> Result<T, Fault> {
-        let request = self.request(subject, body).await?;
-        tokio::time::timeout(within, self.answer(request)).await.unwrap_or(Err(Fault::Silent(within)))
+        let reply_to = self.publish(subject, body).await?;
+        timeout(within, self.reply(&reply_to)).await.unwrap_or(Err(Fault::Silent(within)))
     }
 
-    /// The next line, unless it is a refusal.
+    /// Broadcasts a request and returns the replies that `servers` send in time, by server name.
+    ///
+    /// If a reply is missing, the timeout may have interrupted a read, and the connection must not be used again.
+    pub(super) async fn gather<T: DeserializeOwned>(
+        &mut self,
+        subject: &str,
+        body: &Value,
+        servers: &BTreeSet<&str>,
+        within: Duration,
+    ) -> Result<BTreeMap<String, T>, Fault> {
+        let reply_to = self.publish(subject, body).await?;
+        let mut replies = BTreeMap::new();
+        let all = async {
+            while replies.len() < servers.len() {
+                let Reply { server, data } = self.reply(&reply_to).await?;
+                if servers.contains(server.name.as_str()) {
+                    replies.insert(server.name, data);
+                }
+            }
+            Ok::<_, Fault>(())
+        };
+        timeout(within, all).await.unwrap_or(Ok(()))?;
+        Ok(replies)
+    }
+
+    /// Publishes a request and returns its reply subject.
+    async fn publish(&mut self, subject: &str, body: &Value) -> Result<String, Fault> {
+        if subject.contains(|char: char| char.is_ascii_whitespace()) {
+            return Err(Fault::not_understood(format!("{subject:?} is not a valid subject")));
+        }
+        self.sequence += 1;
+        let (id, body) = (self.sequence, body.to_string());
+        let reply_to = format!("{}.{id}", self.inbox);
+        self.lines.reset_limit(MAX_REPLY_BYTES);
+        let request = format!("SUB {reply_to} {id}\r\nPUB {subject} {reply_to} {}\r\n{body}\r\n", body.len());
+        self.lines.send(&request).await?;
+        Ok(reply_to)
+    }
+
+    async fn reply<T: DeserializeOwned>(&mut self, reply_to: &str) -> Result<T, Fault> {
+        loop {
+            let line = self.line().await?;
+            let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+            let (subject, header_length, length) = match *fields.as_slice() {
+                ["MSG", subject, .., length] => (subject, "0", length),
+                ["HMSG", subject, .., header_length, length] => (subject, header_length, length),
+                ["PING"] => {
+                    self.lines.send("PONG\r\n").await?;
+                    continue;
+                }
+                _ => continue,
+            };
+            let invalid = || Fault::not_understood("a message has an invalid length");
+            let message = self.lines.body(length.parse().map_err(|_| invalid())?).await?;
+            if subject == reply_to {
+                let parts = header_length.parse().ok().and_then(|at| message.split_at_checked(at));
+                let (headers, body) = parts.ok_or_else(invalid)?;
+                return decode(headers, body);
+            }
+        }
+    }
+
+    /// Reads a protocol line, turning `-ERR` into a fault.
     async fn line(&mut self) -> Result<String, Fault> {
         let line = self.lines.line().await?;
-        match line.strip_prefix("-ERR ") {
-            Some(words) => Err(Fault::refused(words.trim_matches('\''))),
-            None => Ok(line),
+        match line.strip_prefix("-ERR ").map(|error| error.trim_matches('\'')) {
+            Some(error) if error.starts_with("Authorization") => {
+                Err(Fault::refused(&format!("{error}; {USER_FIX}")))
+            }
+            Some(error) => Err(Fault::refused(error)),
+            None if ["MSG", "HMSG", "PING", "PONG", "INFO", "+OK"].iter().any(|op| line.starts_with(op)) => {
+                Ok(line)
+            }
+            None => Err(Fault::not_understood(format!(
+                "unexpected line {:?}",
+                line.chars().take(80).collect::<String>()
+            ))),
         }
+    }
+}
+
+/// Decodes a reply, or the error that it carries.
+fn decode<T: DeserializeOwned>(headers: &[u8], body: &[u8]) -> Result<T, Fault> {
+    #[derive(Deserialize)]
+    struct Envelope {
+        error: Option<Value>,
+    }
+    // System subjects have no subscribers in other accounts.
+    if headers.starts_with(b"NATS/1.0 503") {
+        return Err(Fault::Refused(format!("no responders; {USER_FIX}")));
+    }
+    match serde_json::from_slice::<Envelope>(body).map_err(Fault::not_understood)?.error {
+        Some(error) => Err(Fault::refused(error["description"].as_str().unwrap_or(&error.to_string()))),
+        None => serde_json::from_slice(body).map_err(Fault::not_understood),
     }
 }

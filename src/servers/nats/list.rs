@@ -1,97 +1,98 @@
-//! Answers of NATS about JetStream as it writes them, and the names by which its servers know each other.
+//! Raft groups as NATS reports them, and the members of the JetStream meta group.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
 use crate::servers::driver::ServerMember;
 
-/// Marks the id of a member whose name nobody has heard.
+/// Prefix for a member that the leader knows only by its peer id.
 pub(super) const UNNAMED: &str = "peer:";
-/// Letters of a member's id.
+/// The alphabet of peer ids.
 const LETTERS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-/// Time after which a member from which the leader has heard nothing counts as down: it hears from each every second.
+/// A follower is down after this long without contact. Heartbeats are sent every second.
 const UP_WITHIN: Duration = Duration::from_secs(4);
 
-/// The id of the member of this name: the first bytes of a digest of it (`getHash` in `server/events.go`).
+/// The peer id of a member: a hash of its name (`getHash` in `server/events.go`).
 pub(super) fn member_id(name: &str) -> String {
     let letter =
         |byte: &u8| char::from(LETTERS.get(usize::from(*byte) % LETTERS.len()).copied().unwrap_or(b'0'));
-    Sha256::digest(name).iter().take(8).map(letter).collect()
+    let hash = || Sha256::digest(name).iter().take(8).map(letter).collect();
+    name.strip_prefix(UNNAMED).map_or_else(hash, str::to_owned)
 }
 
-/// An answer to a question that goes to servers.
-#[derive(Debug, Deserialize)]
-pub(super) struct Reply<T> {
-    pub(super) data: T,
-}
-
-/// The account of JetStream at one server.
+/// A server's `JSZ` reply.
 #[derive(Debug, Deserialize)]
 pub(super) struct JetStream {
-    /// Its cluster; `None` if JetStream is off there, or the server is alone.
-    pub(super) meta_cluster: Option<Meta>,
+    /// Always present, unlike the other fields, so requiring it rejects replies of another format.
+    #[serde(rename = "server_id")]
+    _server_id: String,
+    /// `None` if JetStream is disabled or not clustered.
+    pub(super) meta_cluster: Option<Group>,
 }
 
-/// The group of all servers with JetStream.
+/// One server's view of the Raft group of a stream, a consumer or the cluster's metadata.
 #[derive(Debug, Deserialize)]
-pub(super) struct Meta {
+pub(super) struct Group {
+    /// NATS omits this while there is no leader.
     #[serde(default)]
     pub(super) leader: String,
-    /// The others, at the leader alone.
+    /// The other peers. Only the leader's view is accurate.
     #[serde(default)]
-    replicas: Vec<Replica>,
+    pub(super) replicas: Vec<Peer>,
 }
 
-/// A member as its leader sees it.
+/// A follower as its leader sees it.
 #[derive(Debug, Deserialize)]
-struct Replica {
-    name: String,
-    peer: String,
-    /// Nanoseconds since it was heard of last.
-    #[serde(default)]
+pub(super) struct Peer {
+    pub(super) name: String,
+    #[serde(rename = "peer")]
+    pub(super) id: String,
+    /// True if it has the whole Raft log.
+    pub(super) current: bool,
+    /// Nanoseconds since the last contact, or 0 if there was none. Since 2.11.11, each election resets it to 0.
     active: u64,
+    /// Set only minutes after a crash.
     #[serde(default)]
     offline: bool,
 }
 
-/// The place at which a server is reached by its clients.
+/// The client address in a server's `VARZ` reply.
 #[derive(Debug, Deserialize)]
-pub(super) struct Place {
-    pub(super) server_name: String,
-    #[serde(default)]
+pub(super) struct ClientAddress {
     pub(super) host: String,
-    #[serde(default)]
     pub(super) port: u16,
 }
 
-impl Meta {
-    /// The members, as the leader has them; each is known by its name, or by its id while nobody has heard its name.
-    pub(super) fn members(self) -> Vec<ServerMember> {
-        let member = |name: String, is_up: bool| ServerMember {
-            member: name.clone(),
-            name,
-            addresses: Vec::new(),
-            votes: true,
-            number: None,
-            has_run: None,
-            is_up: Some(is_up),
-        };
-        let others = self.replicas.into_iter().map(|replica| {
-            let is_known = member_id(&replica.name) == replica.peer;
-            let is_up = !replica.offline && Duration::from_nanos(replica.active) < UP_WITHIN;
-            let name = if is_known { replica.name } else { format!("{UNNAMED}{}", replica.peer) };
-            member(name, is_up && is_known)
-        });
-        std::iter::once(member(self.leader, true)).chain(others).collect()
+impl Peer {
+    /// True if the leader has heard from this peer recently.
+    pub(super) fn is_active(&self) -> bool {
+        !self.offline && self.active != 0 && Duration::from_nanos(self.active) < UP_WITHIN
     }
 }
 
-/// Puts addresses to the members that these places are of.
-pub(super) fn locate(members: &mut [ServerMember], places: &BTreeMap<String, String>) {
-    for member in members {
-        member.addresses = places.get(&member.member).cloned().into_iter().collect();
+impl Group {
+    /// The leader and its followers.
+    pub(super) fn members(self) -> Vec<ServerMember> {
+        let followers = self.replicas.into_iter().map(|peer| {
+            let (is_named, is_up) = (member_id(&peer.name) == peer.id, peer.is_active());
+            voter(if is_named { peer.name } else { format!("{UNNAMED}{}", peer.id) }, is_up)
+        });
+        std::iter::once(voter(self.leader, true)).chain(followers).collect()
+    }
+}
+
+/// A member whose address is not known yet.
+pub(super) fn voter(name: String, is_up: bool) -> ServerMember {
+    ServerMember {
+        member: name.clone(),
+        name,
+        addresses: Vec::new(),
+        votes: true,
+        number: None,
+        has_run: None,
+        is_up: Some(is_up),
     }
 }
 
@@ -106,18 +107,25 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_up_while_its_leader_hears_of_it_and_known_by_its_id_while_nobody_knows_its_name() {
-        let meta: Meta = serde_json::from_str(
-            r#"{"name":"c1","leader":"s4","peer":"T81Pjkir","cluster_size":4,"replicas":[
+    fn a_member_is_up_only_after_recent_contact() {
+        let meta: Group = serde_json::from_str(
+            r#"{"name":"c1","leader":"s5","cluster_size":5,"replicas":[
                 {"name":"s1","current":true,"active":226000000,"peer":"k2My6qdB"},
                 {"name":"s2","current":true,"active":4226000000,"peer":"noC8kOtg"},
                 {"name":"Server name unknown at this time (peerID: 3ahZoO2Q)","current":false,"offline":true,"active":0,
-                 "peer":"3ahZoO2Q"}]}"#,
+                 "peer":"3ahZoO2Q"},
+                {"name":"s4","current":false,"active":0,"peer":"T81Pjkir"}]}"#,
         )
         .unwrap();
         let members: Vec<_> =
-            meta.members().into_iter().map(|member| (member.member, member.is_up == Some(true))).collect();
-        let expected = [("s4", true), ("s1", true), ("s2", false), ("peer:3ahZoO2Q", false)];
-        assert_eq!(members, expected.map(|(name, is_up)| (name.to_owned(), is_up)));
+            meta.members().into_iter().map(|member| (member.member, member.is_up)).collect();
+        let expected = [("s5", true), ("s1", true), ("s2", false), ("peer:3ahZoO2Q", false), ("s4", false)];
+        assert_eq!(members, expected.map(|(name, is_up)| (name.to_owned(), Some(is_up))));
+    }
+
+    #[test]
+    fn missing_fields_are_errors() {
+        assert!(serde_json::from_str::<Peer>(r#"{"name":"s1","current":true,"peer":"k2My6qdB"}"#).is_err());
+        assert!(serde_json::from_str::<JetStream>("{}").is_err());
     }
 }

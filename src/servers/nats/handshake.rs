@@ -1,0 +1,119 @@
+//! Opens a connection to the NATS client port, up to the server's `INFO` line and the TLS handshake.
+//!
+//! A server normally sends `INFO` in plain text and then upgrades to TLS. With `handshake_first` it sends nothing before the
+//! handshake, so it looks like a stalled server until the client speaks.
+
+use std::{
+    pin::pin,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+use serde::Deserialize;
+use tokio::time::{sleep, timeout};
+
+use crate::servers::{driver::Fault, lines::Lines, tls::TlsFiles, url::Url};
+
+/// How long to wait for a plain `INFO` before also trying to speak first. A healthy server sends it as soon as it accepts.
+const SPEAK_FIRST_AFTER: Duration = Duration::from_millis(250);
+
+/// The server's `INFO` line.
+#[derive(Debug, Deserialize)]
+pub(super) struct ServerInfo {
+    pub(super) server_id: String,
+    pub(super) server_name: String,
+    pub(super) version: String,
+    /// Unique among this server's connections.
+    pub(super) client_id: u64,
+    #[serde(default)]
+    pub(super) cluster: String,
+    pub(super) host: String,
+    pub(super) port: u16,
+    /// The challenge to sign; present if the server has nkey users.
+    pub(super) nonce: Option<String>,
+    #[serde(default)]
+    tls_required: bool,
+    #[serde(default)]
+    tls_available: bool,
+}
+
+/// Connects to one server and detects the order of its handshake.
+#[derive(Debug)]
+pub(super) struct Dialer {
+    pub(super) url: Url,
+    files: TlsFiles,
+    /// Remembered because the server logs an error for each attempt in the wrong order.
+    is_tls_first: AtomicBool,
+}
+
+impl Dialer {
+    pub(super) fn new(url: Url, files: TlsFiles) -> Self {
+        Self { url, files, is_tls_first: AtomicBool::new(false) }
+    }
+
+    pub(super) async fn dial(&self, within: Duration) -> Result<(Lines, ServerInfo), Fault> {
+        let mut on_timeout = Fault::Silent(within);
+        let attempts = async {
+            if self.is_tls_first.load(Ordering::Relaxed)
+                && let Ok(opened) = self.speak_first().await
+            {
+                return Ok(opened);
+            }
+            self.is_tls_first.store(false, Ordering::Relaxed);
+            let mut lines = Lines::open(&self.url).await?;
+            let info = {
+                let mut info = pin!(read_info(&mut lines));
+                let fallback = async {
+                    sleep(SPEAK_FIRST_AFTER).await;
+                    self.speak_first().await
+                };
+                tokio::select! {
+                    info = &mut info => info,
+                    opened = fallback => match opened {
+                        Ok(opened) => return Ok(opened),
+                        // The fallback also fails on a server that is merely slow, so its error counts only if no INFO arrives.
+                        Err(fault) => {
+                            on_timeout = fault.clone();
+                            info.await.map_err(|_| fault)
+                        }
+                    },
+                }
+            };
+            self.upgrade(lines, info?).await
+        };
+        timeout(within, Box::pin(attempts)).await.unwrap_or(Err(on_timeout))
+    }
+
+    async fn speak_first(&self) -> Result<(Lines, ServerInfo), Fault> {
+        let mut lines = Lines::open(&self.url).await?;
+        if !self.url.is_secure {
+            // A server that expects a handshake hangs up on plain text, whereas a stalled one does not react.
+            lines.send("PING\r\n").await?;
+            lines.line().await.ok();
+            let problem = "the server sends no INFO; if it sets handshake_first, use tls:// in --server";
+            return Err(Fault::Tls(problem.to_owned()));
+        }
+        lines = lines.secured(&self.url, &self.files).await?;
+        let info = read_info(&mut lines).await?;
+        self.is_tls_first.store(true, Ordering::Relaxed);
+        Ok((lines, info))
+    }
+
+    async fn upgrade(&self, lines: Lines, info: ServerInfo) -> Result<(Lines, ServerInfo), Fault> {
+        match (self.url.is_secure, info.tls_required) {
+            (false, false) => Ok((lines, info)),
+            (false, true) => Err(Fault::Tls("the server requires TLS; use tls:// in --server".to_owned())),
+            (true, false) if !info.tls_available => {
+                Err(Fault::Tls("the server does not offer TLS; use nats:// in --server".to_owned()))
+            }
+            (true, _) => Ok((lines.secured(&self.url, &self.files).await?, info)),
+        }
+    }
+}
+
+async fn read_info(lines: &mut Lines) -> Result<ServerInfo, Fault> {
+    let line = lines.line().await?;
+    let unexpected = || format!("expected INFO, got {:?}", line.chars().take(80).collect::<String>());
+    let json = line.strip_prefix("INFO ").ok_or_else(|| Fault::NotUnderstood(unexpected()))?;
+    serde_json::from_str(json).map_err(Fault::not_understood)
+}

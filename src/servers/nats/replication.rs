@@ -1,0 +1,249 @@
+//! Decides from every server's `JSZ` report whether all streams and consumers are fully replicated.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use serde::Deserialize;
+
+use super::list::{Group, Peer};
+
+/// The streams and consumers that one server holds. NATS omits empty lists.
+#[derive(Debug, Deserialize)]
+pub(super) struct Report {
+    streams: usize,
+    #[serde(default)]
+    account_details: Vec<Account>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Account {
+    id: String,
+    #[serde(default)]
+    stream_detail: Vec<Stream>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Stream {
+    name: String,
+    cluster: Option<Group>,
+    config: Config,
+    state: Position,
+    #[serde(default)]
+    consumer_detail: Vec<Consumer>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Consumer {
+    name: String,
+    cluster: Option<Group>,
+    config: Config,
+    delivered: Position,
+}
+
+#[derive(Debug, Deserialize)]
+struct Config {
+    /// 0 for a consumer that uses the default.
+    num_replicas: usize,
+    durable_name: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Position {
+    #[serde(alias = "consumer_seq")]
+    last_seq: u64,
+}
+
+/// Identifies a stream or a consumer, which NATS calls assets.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct AssetName {
+    pub(super) account: String,
+    pub(super) stream: String,
+    consumer: Option<String>,
+}
+
+#[derive(Debug, Default)]
+struct Asset {
+    /// The configured number of replicas.
+    replicas: usize,
+    /// The leader's view of the group.
+    group: Option<Group>,
+    /// The last sequence number on each server that holds a copy.
+    positions: BTreeMap<String, u64>,
+}
+
+/// All assets of the cluster at one moment.
+#[derive(Debug, Default)]
+pub(super) struct Inventory(BTreeMap<AssetName, Asset>);
+
+impl Inventory {
+    /// Merges the reports of `servers`. Fails if one is missing or incomplete.
+    pub(super) fn new(
+        mut reports: BTreeMap<String, Report>,
+        servers: &BTreeSet<&str>,
+    ) -> Result<Self, String> {
+        let mut this = Self::default();
+        for server in servers {
+            let is_complete = |report: &Report| {
+                report.account_details.iter().map(|it| it.stream_detail.len()).sum::<usize>()
+                    >= report.streams
+            };
+            let report = reports.remove(*server).filter(is_complete);
+            let report =
+                report.ok_or_else(|| format!("server {server} did not report all of its streams"))?;
+            for account in report.account_details {
+                for stream in account.stream_detail {
+                    this.add_stream(server, &account.id, stream);
+                }
+            }
+        }
+        Ok(this)
+    }
+
+    fn add_stream(&mut self, server: &str, account: &str, stream: Stream) {
+        let mut add = |consumer, replicas, group: Option<Group>, position: Position| {
+            let name = AssetName { account: account.to_owned(), stream: stream.name.clone(), consumer };
+            let asset = self.0.entry(name).or_default();
+            asset.replicas = asset.replicas.max(replicas);
+            asset.positions.insert(server.to_owned(), position.last_seq);
+            // A copy whose Raft node has not started yet also calls itself the leader, but lists no followers.
+            let claims = group.filter(|group| group.leader == server).into_iter().chain(asset.group.take());
+            asset.group = claims.max_by_key(|group| group.replicas.len());
+        };
+        add(None, stream.config.num_replicas, stream.cluster, stream.state);
+        for Consumer { name, cluster, config, delivered } in stream.consumer_detail {
+            let replicas = match config.num_replicas {
+                0 if config.durable_name.is_some() => stream.config.num_replicas,
+                // The default for other consumers depends on the version and the retention policy.
+                0 => cluster.as_ref().map_or(1, |group| group.replicas.len() + 1),
+                configured => configured,
+            };
+            if replicas > 1 {
+                add(Some(name), replicas.min(stream.config.num_replicas), cluster, delivered);
+            }
+        }
+    }
+
+    /// Describes the first asset that is not fully replicated on `members`, which are peer ids.
+    ///
+    /// Followers of a busy stream always trail their leader, so they only have to reach its position in the `earlier` inventory.
+    pub(super) fn first_problem(&self, earlier: &Self, members: &BTreeSet<String>) -> Option<String> {
+        self.0.iter().find_map(|(name, asset)| {
+            let Some(group) = &asset.group else { return Some(format!("{name} has no leader")) };
+            if let Some(removed) = group.replicas.iter().find(|peer| !members.contains(&peer.id)) {
+                return Some(format!(
+                    "{name} still has a replica on the removed server {}; if this persists, run `nats stream cluster \
+                     peer-remove` in that account",
+                    removed.name
+                ));
+            }
+            let target = earlier.0.get(name).and_then(Asset::leader_position).or(asset.leader_position());
+            // A stream replica is `current` as soon as it has the Raft snapshot, before it has fetched the messages. A consumer's
+            // snapshot is its whole state.
+            let has_caught_up = |peer: &&Peer| {
+                let Some(position) = asset.positions.get(&peer.name) else { return false };
+                peer.is_active() && (Some(*position) >= target || name.consumer.is_some() && peer.current)
+            };
+            let ready = 1 + group.replicas.iter().filter(has_caught_up).count();
+            let wanted = asset.replicas.min(members.len());
+            if ready < wanted {
+                return Some(format!("{name} has {ready} of {wanted} replicas"));
+            }
+            (name.consumer.is_none() && asset.is_moving()).then(|| format!("{name} is being moved"))
+        })
+    }
+
+    /// The single-replica streams that `server` holds, each with whether it is already being moved.
+    pub(super) fn unreplicated_on(&self, server: &str) -> Vec<(&AssetName, bool)> {
+        let streams = self.0.iter().filter(|(name, _)| name.consumer.is_none());
+        let held = streams.filter(|(_, asset)| asset.replicas == 1 && asset.positions.contains_key(server));
+        held.map(|(name, asset)| (name, asset.is_moving() || asset.positions.len() > 1)).collect()
+    }
+}
+
+impl Asset {
+    fn leader_position(&self) -> Option<u64> {
+        self.positions.get(&self.group.as_ref()?.leader).copied()
+    }
+
+    /// During a move, the group has both the old and the new peers.
+    fn is_moving(&self) -> bool {
+        self.group.as_ref().is_some_and(|group| group.replicas.len() >= self.replicas)
+    }
+}
+
+impl fmt::Display for AssetName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.consumer.iter().try_for_each(|consumer| write!(f, "consumer {consumer} of "))?;
+        write!(f, "stream {} in account {}", self.stream, self.account)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_stream_needs_as_many_replicas_as_the_members_can_hold() {
+        let two = inventory(&[("a", 9), ("b", 9)], |_, _| {});
+        assert_eq!(problem(&two, &two, "ab"), None);
+        assert_eq!(problem(&two, &two, "abc").unwrap(), "stream S in account A has 2 of 3 replicas");
+        assert!(problem(&two, &two, "ac").unwrap().contains("on the removed server b"));
+    }
+
+    #[test]
+    fn a_current_replica_must_also_have_the_messages() {
+        let at = |leader, follower| inventory(&[("a", leader), ("b", leader), ("c", follower)], |_, _| {});
+        let pending = "stream S in account A has 2 of 3 replicas";
+        assert_eq!(problem(&at(20, 8), &at(9, 0), "abc").unwrap(), pending);
+        assert_eq!(problem(&at(20, 9), &at(9, 0), "abc"), None);
+    }
+
+    #[test]
+    fn each_defect_of_a_group_is_named() {
+        for (server, field, value, expected) in [
+            ("a", "/cluster/leader", json!(""), "stream S in account A has no leader"),
+            ("a", "/cluster/replicas/0/active", json!(0), "stream S in account A has 2 of 3 replicas"),
+            ("c", "/consumer_detail", json!([]), "consumer C of stream S in account A has 2 of 3 replicas"),
+        ] {
+            let all = inventory(&[("a", 9), ("b", 9), ("c", 9)], |name, stream| {
+                if name == server {
+                    *stream.pointer_mut(field).unwrap() = value.clone();
+                }
+            });
+            assert_eq!(problem(&all, &all, "abc").unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn a_missing_or_partial_report_is_not_an_empty_one() {
+        for reports in [json!({}), json!({"a": {"streams": 1}})] {
+            let error = Inventory::new(serde_json::from_value(reports).unwrap(), &["a"].into()).unwrap_err();
+            assert_eq!(error, "server a did not report all of its streams");
+        }
+    }
+
+    fn problem(now: &Inventory, earlier: &Inventory, members: &str) -> Option<String> {
+        now.first_problem(earlier, &members.chars().map(String::from).collect())
+    }
+
+    /// A three-replica stream with a durable consumer, led by `a`, with copies at these positions.
+    fn inventory(copies: &[(&str, u64)], edit: impl Fn(&str, &mut Value)) -> Inventory {
+        let peer =
+            |(name, _): &(&str, u64)| json!({"name": name, "peer": name, "current": true, "active": 1});
+        let group = json!({"leader": "a", "replicas": copies[1..].iter().map(peer).collect::<Vec<_>>()});
+        let reports = copies.iter().map(|(server, position)| {
+            let consumer = json!({"name": "C", "cluster": group, "delivered": {"consumer_seq": 1},
+                "config": {"num_replicas": 0, "durable_name": "C"}});
+            let mut stream = json!({"name": "S", "cluster": group, "config": {"num_replicas": 3},
+                "state": {"last_seq": position}, "consumer_detail": [consumer]});
+            edit(server, &mut stream);
+            let report = json!({"streams": 1, "account_details": [{"id": "A", "stream_detail": [stream]}]});
+            ((*server).to_owned(), serde_json::from_value(report).unwrap())
+        });
+        Inventory::new(reports.collect(), &copies.iter().map(|(server, _)| *server).collect()).unwrap()
+    }
+}

@@ -1,0 +1,93 @@
+"""NATS with JetStream, and a minimal client that talks to exactly one server."""
+
+import base64
+import json
+import socket
+import ssl
+import uuid
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from cluster import Kind, documented
+from hosts import eventually
+
+PAGE = "docs/servers/nats.md"
+
+
+class Server(Kind):
+    data_dir = "/var/lib/nats"
+
+    def __init__(self, cluster):
+        super().__init__(cluster)
+        ca, certificate, key = cluster.certificate("app", "client-ca")
+        self.tls = ssl.create_default_context(cafile=ca)
+        self.tls.load_cert_chain(certificate, key)
+
+    def provision(self, host):
+        if not self.secure:
+            return
+        for name, authority in (("server", "client-ca"), ("agent", "client-ca"), ("route", "route-ca")):
+            files = self.cluster.certificate(name, authority, host=host)
+            for target, source in zip((f"{authority}.pem", f"{name}.pem", f"{name}.key"), files, strict=True):
+                host.write(f"/etc/nats/{target}", Path(source).read_text(), 0o600)
+        for path in ("/etc/nats/nats.conf", "/etc/nats/routes.conf"):
+            host.write(path, documented(PAGE, f"`{path}`:", "text"))
+
+    @contextmanager
+    def connect(self, host, user="app"):
+        """Yields a function that sends a request and returns its successful reply."""
+        with ExitStack() as cleanup:
+            connection = cleanup.enter_context(socket.create_connection((host.ip, 4222), timeout=3))
+            with connection.makefile("rb") as greeting:
+                info = greeting.readline()
+            if b'"tls_required":true' in info:
+                connection = cleanup.enter_context(self.tls.wrap_socket(connection, server_hostname=host.ip))
+            replies, inbox = cleanup.enter_context(connection.makefile("rb")), uuid.uuid4().hex
+            options = {"verbose": False} | ({"user": user, "pass": "change-me"} if self.secure else {})
+            connection.sendall(f"CONNECT {json.dumps(options)}\r\nSUB {inbox} 1\r\n".encode())
+
+            def request(subject, body=None):
+                text = "" if body is None else json.dumps(body)
+                connection.sendall(f"PUB {subject} {inbox} {len(text)}\r\n{text}\r\n".encode())
+                while not (line := replies.readline()).startswith(b"MSG "):
+                    assert line and not line.startswith(b"-ERR"), line
+                    if line.startswith(b"PING"):
+                        connection.sendall(b"PONG\r\n")
+                reply = json.loads(replies.read(int(line.split()[-1]) + 2))
+                assert "error" not in reply, reply
+                return reply
+
+            yield request
+
+    def request(self, subject, body=None):
+        """Retries a request at the newest host until it succeeds."""
+
+        def attempt():
+            with self.connect(self.cluster.hosts[-1]) as request:
+                return request(subject, body)
+
+        return eventually(attempt, errors=self.errors)
+
+    def initialize(self):
+        self.request("$JS.API.STREAM.CREATE.S", {"name": "S", "num_replicas": self.cluster.size})
+        config = {"durable_name": "C", "ack_policy": "explicit"}
+        self.request("$JS.API.CONSUMER.DURABLE.CREATE.S.C", {"stream_name": "S", "config": config})
+
+    def write(self, host, number):
+        with self.connect(host) as request:
+            assert request("S", number)["seq"]
+
+    def read(self, host):
+        with self.connect(host) as request:
+            last = request("$JS.API.STREAM.INFO.S")["state"]["last_seq"]
+            replies = (request("$JS.API.STREAM.MSG.GET.S", {"seq": seq}) for seq in range(1, last + 1))
+            return {int(base64.b64decode(reply["message"]["data"])) for reply in replies}
+
+    def server_name(self, host):
+        return next(member["member"] for member in host.api("/v1/voters")["members"] if member["name"] == host.name)
+
+    def check_replicas(self):
+        for subject in ("$JS.API.STREAM.INFO.S", "$JS.API.CONSUMER.INFO.S.C"):
+            group = self.request(subject)["cluster"]
+            copies = {group.get("leader"): True} | {peer["name"]: peer["current"] for peer in group.get("replicas", [])}
+            assert copies == {self.server_name(host): True for host in self.cluster.hosts}, group

@@ -1,0 +1,175 @@
+"""Regression cases for the NATS driver."""
+
+import signal
+
+import pytest
+from hosts import consistently, eventually
+
+NIGHTLY = pytest.mark.nightly
+ALL_VERSIONS = ["current", pytest.param("trixie", marks=NIGHTLY), pytest.param("system", marks=NIGHTLY)]
+CONFIG = "/etc/nats/nats.conf"
+
+
+def members(host):
+    return {member["name"]: member["up"] for member in host.api("/v1/voters")["members"]}
+
+
+def wait_for_state(host, state, text=""):
+    def check():
+        voters = host.api("/v1/voters")
+        assert voters["state"] == state and text in " ".join(voters["troubles"]), voters
+
+    eventually(check)
+
+
+def wait_for_pending(host, text):
+    def check():
+        assert text in str(host.api("/v1/voters")["replication_pending"])
+
+    eventually(check)
+    assert not host.votes()
+
+
+def test_killed_leader_is_down(new_cluster):
+    cluster = new_cluster("nats")
+    cluster.bootstrap()
+    dead = cluster.leader()
+    dead.destroy()
+    leader = cluster.leader()
+    (follower,) = set(cluster.hosts) - {leader}
+    consistently(lambda: not members(leader).get(dead.name), 3)
+    assert not leader.run(f"chronik-agent voters remove {follower.name} --yes --timeout 5s").ok
+    eventually(lambda: members(leader) == {dead.name: False, leader.name: True, follower.name: True})
+    cluster.kind.request("$JS.API.CONSUMER.NAMES.S")
+
+
+@pytest.mark.parametrize("version", ALL_VERSIONS)
+def test_removal_moves_single_replica_streams(new_cluster, version):
+    cluster = new_cluster("nats", version)
+    cluster.bootstrap()
+    nats = cluster.kind
+    holder = nats.request("$JS.API.STREAM.CREATE.ONE", {"name": "ONE", "num_replicas": 1})["cluster"]["leader"]
+    last = [nats.request("ONE", number)["seq"] for number in range(20)][-1]
+    leaving, other, _ = sorted(cluster.hosts, key=lambda host: nats.server_name(host) != holder)
+    other.check(f"chronik-agent voters remove {leaving.name} --yes")
+    leaving.destroy()
+    cluster.wait_for_voters()
+    assert nats.request("$JS.API.STREAM.INFO.ONE")["state"]["messages"] == last
+
+
+@NIGHTLY
+def test_removal_waits_for_replicas(new_cluster):
+    cluster = new_cluster("nats", secure=True)
+    first, second, dead = cluster.bootstrap()
+    writer = cluster.start_writer()
+    dead.destroy()
+    # The new server votes in the meta group, but cannot hold the application's stream.
+    new = cluster.add_host()
+    config = new.path(CONFIG).read_text()
+    new.write(CONFIG, config.replace("APP {", "OTHER {"))
+    new.start()
+    eventually(lambda: members(first) == {host.name: True for host in cluster.hosts})
+    wait_for_pending(first, "stream S in account APP")
+    result = first.run(f"chronik-agent voters remove {second.name} --yes --timeout 10s")
+    assert not result.ok and "stream S in account APP" in result.text, result.text
+
+    new.stop("server")
+    new.write(CONFIG, config)
+    new.start()
+    cluster.wait_for_voters()
+    writer.verify()
+    eventually(cluster.kind.check_replicas)
+
+
+@NIGHTLY
+def test_replica_left_on_a_removed_server_is_reported(new_cluster):
+    cluster = new_cluster("nats", "trixie", secure=True)
+    for host in [cluster.add_host() for _ in range(3)]:
+        admin = '$CHRONIK_AGENT_USER }, { user: admin, password: "change-me" }'
+        host.write(CONFIG, host.path(CONFIG).read_text().replace("$CHRONIK_AGENT_USER }", admin))
+    cluster.bootstrap()
+    nats, writer, leader = cluster.kind, cluster.start_writer(), cluster.leader()
+    other = next(host for host in cluster.hosts if host is not leader)
+    name = nats.server_name(leader)
+    # Removes the leader without a step-down, as an operator or an older agent might.
+    with nats.connect(other, "admin") as request:
+        request("$JS.API.SERVER.REMOVE", {"peer": name})
+    eventually(lambda: len(members(other)) == 2)
+    leader.destroy()
+    cluster.add_host().start()
+    eventually(lambda: members(other) == {host.name: True for host in cluster.hosts})
+    wait_for_pending(other, f"on the removed server {name}")
+    nats.request("$JS.API.STREAM.PEER.REMOVE.S", {"peer": name})
+    cluster.wait_for_voters()
+    writer.verify()
+    eventually(nats.check_replicas)
+
+
+@pytest.mark.parametrize("version", ALL_VERSIONS[:2])
+def test_connection_errors_are_unknown(new_cluster, version):
+    cluster = new_cluster("nats", version, secure=True)
+    cluster.bootstrap()
+    leader = cluster.leader()
+    host = next(host for host in cluster.hosts if host is not leader)
+    agent, config = host.commands["agent"], host.path(CONFIG).read_text()
+
+    def restart_server(text):
+        host.stop("server")
+        host.write(CONFIG, text)
+        host.start()
+
+    def restart_agent(command):
+        host.stop("agent")
+        host.commands["agent"] = command
+        host.start()
+
+    for text, error in (
+        (config.replace("nkey: $CHRONIK_AGENT_USER", "user: admin, password: other"), "Authorization Violation"),
+        (config.replace("$SYS", "OTHER"), "no responders"),
+        ('include "cluster.conf"\n', "use nats://"),
+    ):
+        restart_server(text)
+        wait_for_state(host, "unknown", error)
+
+    for text in (config, config.replace("verify: true", "verify: true, handshake_first: true")):
+        restart_server(text)
+        wait_for_state(host, "up")
+        for old, new, error in (
+            ("tls://", "nats://", "use tls://"),
+            ("client-ca", "route-ca", "UnknownIssuer"),
+            ("nats/agent.", "nats/route.", "TLS"),
+        ):
+            restart_agent(agent.replace(old, new))
+            wait_for_state(host, "unknown", error)
+        restart_agent(agent)
+    cluster.wait_for_voters()
+
+    # A stalled server also sends no INFO, but is down.
+    host.services["server"].signal(signal.SIGSTOP)
+    wait_for_state(host, "down")
+
+
+@NIGHTLY
+@pytest.mark.parametrize("side", ["clients", "routes"])
+def test_tls_on_one_side(new_cluster, side):
+    cluster = new_cluster("nats", secure=True)
+    for host in [cluster.add_host() for _ in range(3)]:
+        if side == "clients":
+            host.edit("server", "--set cluster_include=routes.conf", "")
+        else:
+            config = host.path(CONFIG).read_text()
+            host.write(CONFIG, config[: config.index("tls {")] + config[config.index("accounts {") :])
+            host.edit("agent", "tls://", "nats://")
+    first, *_ = cluster.bootstrap()
+    cluster.start_writer().verify()
+
+    # Switching the routes of a single server isolates it, which stops a rolling change at the first host.
+    first.stop("server")
+    if side == "clients":
+        first.edit("server", "--template", "--set cluster_include=routes.conf --template")
+    else:
+        first.edit("server", "--set cluster_include=routes.conf", "")
+    wait_for_state(first, "down")
+    first.start()
+    eventually(lambda: "no leader" in first.troubles())
+    consistently(lambda: not first.votes(), 5)
