@@ -106,9 +106,11 @@ def test_access_errors_are_unknown(new_cluster, version):
         wait_for_state(host, "unknown", error)
     restart(host, "agent", agent)
 
-    for command in ("INFO", "AUTH"):
+    # Valkey checks for a login before it reports an unknown command.
+    auth_error = "NOAUTH" if version == "valkey" else "unknown command 'AUTH'"
+    for command, error in (("INFO", "unknown command 'INFO'"), ("AUTH", auth_error)):
         restart(host, "server", f"{server} --rename-command {command} HIDDEN")
-        wait_for_state(host, "unknown", f"unknown command '{command}'")
+        wait_for_state(host, "unknown", error)
     assert cluster.kind.secret not in host.troubles() + host.log("agent")
     host.stop("server")
     wait_for_state(host, "down")

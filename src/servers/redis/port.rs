@@ -10,14 +10,12 @@ use crate::servers::{
     driver::{AskError, Fault},
     lines::Lines,
     secret,
-    tls::TlsFiles,
+    tls::{self, TlsFiles},
     url::Url,
 };
 
 /// Timeout for one connection with all its commands. A poll makes up to three in sequence, and has four seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Additional time to check whether a port that ignored a TLS handshake speaks plain text.
-const PLAIN_TEXT_TIMEOUT: Duration = Duration::from_millis(250);
 /// Maximum number of values in a reply. Sentinel sends about 40 per server.
 const MAX_VALUES: u64 = 10_000;
 
@@ -101,22 +99,16 @@ impl Port {
         };
         let fault = match timeout(REQUEST_TIMEOUT, retried).await {
             Ok(Ok(value)) => return Ok(value),
-            Ok(Err(Fault::Broken(cause))) if self.url.is_secure => {
-                Fault::Tls(format!("{cause}; the server probably requires another client certificate"))
-            }
-            Ok(Err(Fault::Broken(cause))) => Fault::Tls(format!(
-                "{cause}; if the port requires TLS, use --server redis=rediss://HOST:PORT"
-            )),
             Ok(Err(fault)) => fault,
             Err(_) => Fault::Silent(REQUEST_TIMEOUT),
         };
-        // A plain-text port takes a TLS handshake for an incomplete command, so it looks like a server that hangs.
-        let is_suspect = self.url.is_secure && matches!(fault, Fault::Silent(_) | Fault::Tls(_));
-        if is_suspect && self.speaks_plain_text().await {
-            let problem = "the port does not use TLS; enable it, or use --server redis=redis://HOST:PORT";
-            return Err(self.fault(Fault::Tls(problem.to_owned())));
-        }
-        Err(self.fault(fault))
+        Err(self.fault(match tls::diagnose(&self.url, &self.tls, fault).await {
+            // Something accepted two connections, so this is no evidence of a failure.
+            Fault::Broken(cause) => {
+                Fault::not_understood(format!("the port closes connections without a reply: {cause}"))
+            }
+            fault => fault,
+        }))
     }
 
     async fn connect(&self) -> Result<Lines, Fault> {
@@ -134,15 +126,6 @@ impl Port {
             }
         }
         Ok(lines)
-    }
-
-    /// Sends an unencrypted `PING`, without credentials.
-    async fn speaks_plain_text(&self) -> bool {
-        let ping = async { call(&mut Lines::open(&self.url).await?, &["PING"]).await };
-        matches!(
-            timeout(PLAIN_TEXT_TIMEOUT, ping).await,
-            Ok(Ok(_) | Err(Fault::Secret(_) | Fault::Refused(_)))
-        )
     }
 }
 

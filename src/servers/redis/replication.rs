@@ -11,8 +11,8 @@ use super::{
 };
 use crate::servers::{driver::AskError, health::Replication};
 
-/// Time for a replica to reach an offset. It exceeds the request timeout, so that a dead host is reported as such.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Time for a replica to reach an offset. It exceeds the time in which a request to a dead host fails.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1_750);
 /// Interval between checks while writes may be paused.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
