@@ -190,7 +190,7 @@ fn an_etcd_with_users_is_changed_by_the_one_in_the_secret() {
     fourth.exec_with(&[]);
     within(PATIENCE, || {
         let said = wait_for_reason(&fourth, "not_admitted");
-        if said.contains("wants the word of --server-secret-file") { Ok(()) } else { Err(said) }
+        if said.contains("authentication failed") { Ok(()) } else { Err(said) }
     });
     say("hush");
     wait_for_voters(&pairs[0], &["a", "b", "c", "d"], PATIENCE);

@@ -45,8 +45,9 @@ class Server(Kind):
 
     def etcdctl(self, host, arguments):
         program = shutil.which("etcdctl", path=host.env["PATH"])
-        endpoint = f"{self.scheme}://{host.ip}:2379"
-        return shell(f"{program} --endpoints={endpoint} --command-timeout=3s {self.client_flags} {arguments}")
+        flags = f"--endpoints={self.scheme}://{host.ip}:2379 --command-timeout=3s --dial-timeout=10s"
+        # Some subcommands ignore --command-timeout.
+        return shell(f"timeout 60 {program} {flags} {self.client_flags} {arguments}")
 
     def write(self, host, number):
         self.etcdctl(host, f"put key-{number} {number}")

@@ -1,0 +1,273 @@
+"""etcd: combinations of TLS and users, learners, and a leader that refuses changes."""
+
+import json
+import re
+
+import pytest
+from hosts import consistently, eventually
+
+SECRET = "/etc/chronik-agent/secret"
+VERSIONS = ["current", *(pytest.param(name, marks=pytest.mark.nightly) for name in ("trixie", "system"))]
+
+
+def wait_until_healthy(host):
+    def check():
+        driver = host.api("/v1/self")["driver"]
+        assert driver and driver["answers"] and not driver["troubles"], driver
+
+    eventually(check)
+
+
+def wait_until_unknown(host, pattern):
+    def check():
+        voters = host.api("/v1/voters")
+        assert voters["state"] == "unknown" and re.search(pattern, host.troubles()), voters
+
+    eventually(check)
+    assert "voters recover" not in json.dumps(host.api("/v1/bootstrap?look=true"))
+
+
+def single_host(cluster):
+    cluster.size = 1
+    return cluster.add_host(re.sub(r'--retry-join ".*?"', "", cluster.kind.commands()))
+
+
+def restart_agent(host, command=None):
+    host.stop("agent")
+    host.commands["agent"] = command or host.commands["agent"]
+    host.start()
+    eventually(lambda: bool(host.api("/v1/self")["driver"]))
+
+
+def remove_flags(host, service, pattern):
+    host.commands[service] = re.sub(rf" --({pattern})\S*( /\S+)?", "", host.commands[service])
+
+
+def client_tls_only(host):
+    remove_flags(host, "server", "peer-")
+    host.edit("server", "--set scheme=https", "")
+    host.edit("server", "https://0.0.0.0:2380", "http://0.0.0.0:2380")
+
+
+def peer_tls_only(host):
+    remove_flags(host, "server", "client-cert|trusted-ca|cert-file|key-file")
+    remove_flags(host, "agent", "server-(ca|cert|key)")
+    host.edit("server", "client-urls https", "client-urls http")
+    host.edit("agent", "etcd=https", "etcd=http")
+
+
+def auto_tls(host):
+    remove_flags(host, "server", "peer-|client-cert|trusted-ca|cert-file|key-file")
+    remove_flags(host, "agent", "server-(cert|key)")
+    host.commands["server"] += " --auto-tls --peer-auto-tls --enable-grpc-gateway=false"
+    host.edit("agent", "/etc/etcd/ca.pem", "/var/lib/etcd/fixtures/client/cert.pem")
+    host.edit("agent", f"https://{host.ip}", "https://127.0.0.1")
+
+
+def certificate_user(host):
+    remove_flags(host, "agent", "server-secret")
+    host.cluster.kind.install_certificate(host, "/etc/chronik-agent/agent", subject="/CN=root")
+
+
+def gateway_port(host):
+    host.commands["server"] += " --listen-client-http-urls https://0.0.0.0:2381"
+    host.edit("agent", ":2379", ":2381")
+    host.cluster.kind.install_certificate(host, "/etc/chronik-agent/agent", subject="/O=agents")
+
+
+@pytest.mark.parametrize(
+    ("layout", "client"),
+    [
+        pytest.param(auto_tls, ("https", "--insecure-transport=false --insecure-skip-tls-verify"), id="auto_tls"),
+        pytest.param(peer_tls_only, ("http", ""), id="peer_tls_only", marks=pytest.mark.nightly),
+        *(
+            pytest.param(layout, None, id=layout.__name__, marks=pytest.mark.nightly)
+            for layout in (client_tls_only, certificate_user, gateway_port)
+        ),
+    ],
+)
+def test_replace_a_dead_voter_with_users(new_cluster, layout, client):
+    cluster = new_cluster("etcd", secure=True)
+    if client:
+        cluster.kind.scheme, cluster.kind.client_flags = client
+    for _ in range(3):
+        layout(cluster.add_host())
+    dead, *_ = cluster.bootstrap()
+    eventually(lambda: cluster.kind.write(dead, 1))
+    dead.destroy()
+    new = cluster.add_host()
+    layout(new)
+    new.start()
+    cluster.wait_for_voters()
+    eventually(lambda: cluster.kind.read(new) == {1})
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_tls_mismatch_is_unknown(new_cluster, version):
+    cluster = new_cluster("etcd", version, secure=True)
+    host = single_host(cluster)
+    host.edit("server", "https://0.0.0.0:2379", "https://0.0.0.0:2379,http://0.0.0.0:2378")
+    cluster.bootstrap()
+    correct = host.commands["agent"]
+    for old, new, message in [
+        ("etcd=https", "etcd=http", "the port requires TLS; use https://"),
+        (":2379", ":2378", "does not use TLS.*use http://"),
+        (host.ip, "127.0.0.2", "not valid for name"),
+        ("/ca.pem", "/peer-ca.pem", "UnknownIssuer"),
+        ("/etc/chronik-agent/agent", "/etc/etcd/peer", "alert: (UnknownCA|BadCertificate)"),
+        (r"--server-(cert|key)-file \S+", "", "alert: (CertificateRequired|BadCertificate)"),
+    ]:
+        restart_agent(host, re.sub(old, new, correct))
+        wait_until_unknown(host, message)
+
+
+def test_only_the_pinned_unexpired_certificate_is_accepted(new_cluster):
+    cluster = new_cluster("etcd", secure=True)
+    host = single_host(cluster)
+    host.edit("agent", "/ca.pem", "/pinned.pem")
+
+    def self_sign(name, days):
+        # Marked as a CA, like the certificate of `--auto-tls` in etcd 3.7.
+        host.check(
+            "cd /etc/etcd && openssl x509 -new -key server.key -subj /O=etcd "
+            f"-extfile <(echo basicConstraints=CA:TRUE) -days {days} -out {name}.pem"
+        )
+
+    self_sign("server", 2)
+    self_sign("pinned", 2)
+    wait_until_unknown(host.start(), "invalid peer certificate")
+    host.check("cp /etc/etcd/{server,pinned}.pem")
+    wait_until_healthy(host)
+    self_sign("server", 0)
+    host.check("cp /etc/etcd/{server,pinned}.pem")
+    wait_until_unknown(host, "(?i)expired")
+
+
+def test_credentials_on_a_running_cluster(new_cluster):
+    cluster = new_cluster("etcd")
+    host = single_host(cluster)
+    cluster.bootstrap()
+    etcd = cluster.kind
+    etcd.enable_users()
+    wait_until_unknown(host, "--server-secret-file.*user name is empty|user name is empty.*--server-secret-file")
+
+    host.write(SECRET, "password", 0o600)
+    restart_agent(host, f"{host.commands['agent']} --server-secret-file {SECRET}")
+    wait_until_unknown(host, "must contain USER:PASSWORD")
+    host.write(SECRET, "root:wrong", 0o600)
+    wait_until_unknown(host, "authentication failed")
+    host.write(SECRET, etcd.secret, 0o600)
+    wait_until_healthy(host)
+
+    # Every login is a Raft entry, so a constant index shows that the token is reused.
+    def is_idle():
+        index = host.api("/v1/self")["driver"]["applied_index"]
+        consistently(lambda: host.api("/v1/self")["driver"]["applied_index"] == index, 5)
+
+    eventually(is_idle)
+    assert "s3cret" not in host.log("agent")
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("version", VERSIONS)
+def test_grow_before_users_and_with_expiring_tokens(new_cluster, version):
+    cluster = new_cluster("etcd", version)
+    cluster.agent_flags += f" --server-secret-file {SECRET}"
+    commands = cluster.kind.commands().strip() + " --auth-token-ttl 1 --bcrypt-cost 4"
+    for _ in range(3):
+        cluster.add_host(commands)
+    first, *_ = cluster.bootstrap()
+    cluster.add_host(commands).start()
+    cluster.wait_for_voters()
+    cluster.kind.enable_users()
+    last = cluster.add_host(commands).start()
+    cluster.wait_for_voters()
+    eventually(lambda: first.check(f"chronik-agent voters remove {last.name} --yes"))
+    assert any("invalid auth token" in host.log("server") for host in cluster.hosts)
+
+
+@pytest.mark.nightly
+def test_recover_a_leaderless_member_that_cannot_serve_a_login(new_cluster):
+    cluster = new_cluster("etcd", secure=True)
+    survivor, *others = cluster.bootstrap()
+    eventually(lambda: cluster.kind.write(survivor, 1))
+    for host in others:
+        host.destroy()
+    eventually(lambda: "no leader" in survivor.troubles())
+    restart_agent(survivor)
+
+    def check():
+        driver = survivor.api("/v1/self")["driver"]
+        assert driver["answers"] and driver["applied_index"] and not driver["leader"], driver
+
+    eventually(check)
+    survivor.stop("server")
+    survivor.start()
+    recover = f"chronik-agent voters recover --keep {survivor.name} --yes --i-will-lose-data --timeout 1s"
+    eventually(lambda: survivor.run(recover).returncode in (0, 3))
+    survivor.stop("server")
+    survivor.start()
+    cluster.wait_for_voters()
+    assert cluster.kind.read(survivor) == {1}
+
+
+@pytest.mark.nightly
+def test_a_learner_that_changes_address_does_not_become_a_voter(new_cluster):
+    cluster = new_cluster("etcd", "trixie")
+    cluster.agent_flags += " --voters 3"
+    first, *_ = cluster.bootstrap()
+    learner = cluster.add_host().start()
+    wait_until_healthy(learner)
+    learner.change_address("10.0.0.100")
+    eventually(lambda: "removed_voter" in learner.reasons())
+    learner.lose_disk()
+
+    def check():
+        members = json.loads(cluster.kind.etcdctl(first, "member list -w json"))["members"]
+        learners = [member["peerURLs"] for member in members if member.get("isLearner") and member.get("name")]
+        assert (len(members), learners) == (4, [["http://10.0.0.100:2380"]])
+
+    eventually(check)
+
+
+@pytest.mark.nightly
+def test_a_leader_that_keeps_a_healthy_peer_inactive_is_replaced(new_cluster):
+    cluster = new_cluster("etcd")
+    for _ in range(3):
+        # These settings space out the leader's dials and lengthen their timeout.
+        cluster.add_host().commands["server"] += " --heartbeat-interval 1000 --election-timeout 10000"
+    cluster.bootstrap()
+
+    def has_inactive_peer(host):
+        metrics = host.check("curl -sS http://127.0.0.1:2379/metrics")
+        return bool(re.search(r"^etcd_network_active_peers\S+ 0$", metrics, re.MULTILINE))
+
+    def provoke():
+        """Drops a follower's packets, so that a dial from the outage can time out after it has reconnected."""
+        leader = cluster.leader()
+        follower = next(host for host in cluster.hosts if host is not leader)
+
+        def pending_dials():
+            sockets = leader.check(f"ss -Htnp state syn-sent dst {follower.ip}")
+            return set(re.findall(rf'{leader.ip}:(\d+).*"etcd"', sockets))
+
+        follower.kill("server")
+        eventually(lambda: has_inactive_peer(leader))
+        follower.check("ip rule add ipproto tcp sport 2380 blackhole")
+        # The two streams redial first. The later dials carry heartbeats, and stay lost as at a pod's old address.
+        eventually(lambda: len(pending_dials()) >= 2)
+        streams = pending_dials()
+        eventually(lambda: len(pending_dials() - streams) >= 2)
+        for port in pending_dials() - streams:
+            follower.check(f"ip rule add ipproto tcp dport {port} blackhole")
+        follower.check("ip rule del ipproto tcp sport 2380 blackhole")
+        follower.start()
+        cluster.wait_for_voters()
+        eventually(lambda: has_inactive_peer(leader), timeout=15)
+        consistently(lambda: has_inactive_peer(leader), 10)
+        return leader
+
+    stuck = eventually(provoke)
+    cluster.add_host().start()
+    cluster.wait_for_voters()
+    assert cluster.leader() is not stuck
