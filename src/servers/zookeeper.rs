@@ -49,10 +49,8 @@ pub(super) const FACTS: Facts = Facts {
 const CONF_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a TCP connection to the election port of a host that has just refused another one.
 const ELECTION_PORT_TIMEOUT: Duration = Duration::from_millis(300);
-const _: () = assert!(
-    CONF_TIMEOUT.as_millis() + SIGHT_WITHIN.as_millis() + ELECTION_PORT_TIMEOUT.as_millis()
-        < ASK_WITHIN.as_millis()
-);
+/// Time for all requests of one poll. The rest of `ASK_WITHIN` is reserved for diagnosing a failure.
+const POLL_TIMEOUT: Duration = ASK_WITHIN.saturating_sub(Duration::from_millis(500));
 /// Polling interval while a new leader takes over; equal to the wait at the end of a ZooKeeper election.
 const HANDOVER_POLL: Duration = Duration::from_millis(200);
 /// Returns the server's mode and version. The only command that is allowed by default.
@@ -90,11 +88,15 @@ impl ZooKeeper {
     }
 
     async fn answer(&self) -> Result<Answer, AskError> {
+        #[expect(clippy::disallowed_methods, reason = "a network timeout")]
+        let started = std::time::Instant::now();
         // Read the configuration first, so that each status is at least as recent.
         let list = configuration(&self.port).await?;
+        // A TLS handshake with a JVM that is short of CPU can take seconds, so the members get all the remaining time.
+        let within = POLL_TIMEOUT.saturating_sub(started.elapsed()).max(SIGHT_WITHIN);
         let others = list.servers.iter().filter(|server| server.id != list.me);
-        let others = others.map(async |server| (server.id, self.peer_status(&list, server).await));
-        let (own, others) = join(status(&self.port), join_all(others)).await;
+        let others = others.map(async |server| (server.id, self.peer_status(&list, server, within).await));
+        let (own, others) = join(status(&self.port, within), join_all(others)).await;
         let own = own?;
         let version = own.version.clone();
         let statuses: BTreeMap<_, _> = others.into_iter().chain([(list.me, Ok(own))]).collect();
@@ -131,9 +133,9 @@ impl ZooKeeper {
     }
 
     /// The status of another member. A closed client port means down only if the election port is closed too.
-    async fn peer_status(&self, list: &List, server: &Server) -> Result<Status, AskError> {
+    async fn peer_status(&self, list: &List, server: &Server, within: Duration) -> Result<Status, AskError> {
         let port = self.peer_port(list, server)?;
-        let status = status(&port).await;
+        let status = status(&port, within).await;
         if let Err(AskError { fault: Fault::Unreachable(error), .. }) = &status
             && let Some(election) = server.places.first().map(|place| authority(&place.host, place.elections))
             && let Ok(Ok(_)) = timeout(ELECTION_PORT_TIMEOUT, TcpStream::connect(election)).await
@@ -148,7 +150,7 @@ impl ZooKeeper {
     /// Repeats the inconclusive check of a member to get its error, which an [`Answer`] cannot carry.
     async fn explain(&self, member: &ServerMember) -> Option<AskError> {
         let list = configuration(&self.port).await.ok()?;
-        self.peer_status(&list, list.server(member.number?)?).await.err()
+        self.peer_status(&list, list.server(member.number?)?, SIGHT_WITHIN).await.err()
     }
 
     /// Waits until another member serves a newer configuration than `before`, without the local server.
@@ -289,14 +291,14 @@ async fn configuration(port: &Port) -> Result<List, AskError> {
         Ok(list) => Ok(list),
         Err(problem) => {
             // A read-only or standalone server lists no members; its mode is the better diagnosis.
-            let by_mode = status(port).await.err();
+            let by_mode = status(port, SIGHT_WITHIN).await.err();
             Err(by_mode.unwrap_or_else(|| port.fault(CONFIGURATION, Fault::NotUnderstood(problem))))
         }
     }
 }
 
-async fn status(port: &Port) -> Result<Status, AskError> {
-    parse_status(&port.word(STATUS, SIGHT_WITHIN).await?).map_err(|fault| port.fault(STATUS, fault))
+async fn status(port: &Port, within: Duration) -> Result<Status, AskError> {
+    parse_status(&port.word(STATUS, within).await?).map_err(|fault| port.fault(STATUS, fault))
 }
 
 fn parse_status(reply: &str) -> Result<Status, Fault> {

@@ -145,7 +145,7 @@ def test_connection_errors_are_unknown(new_cluster, version):
     cluster.wait_for_voters()
 
     # A stalled server also sends no INFO, but is down.
-    host.services["server"].signal(signal.SIGSTOP)
+    host.services["server"].send_signal(signal.SIGSTOP)
     wait_for_state(host, "down")
 
 

@@ -3,7 +3,7 @@
 use std::{fmt, time::Duration};
 
 use crate::servers::{
-    driver::{AskError, Fault},
+    driver::{AskError, Fault, SIGHT_WITHIN},
     lines::Lines,
     tls::{self, TlsFiles},
     url::{Schemes, Url},
@@ -66,7 +66,9 @@ impl Port {
     }
 
     pub(super) async fn connect(&self) -> Result<Lines, Fault> {
-        let mut stream = Lines::open(&self.url).await?;
+        // A dead host must not use up the longer timeout that a slow server gets.
+        let stream = tokio::time::timeout(SIGHT_WITHIN, Lines::open(&self.url)).await;
+        let mut stream = stream.unwrap_or(Err(Fault::Silent(SIGHT_WITHIN)))?;
         stream.reset_limit(MAX_BYTES);
         if self.url.is_secure { Box::pin(stream.secured(&self.url, &self.files)).await } else { Ok(stream) }
     }
