@@ -86,6 +86,25 @@ def test_tls_on_one_side(new_cluster, side):
     eventually(cluster.kind.check_replicas, errors=cluster.kind.errors)
 
 
+@pytest.mark.nightly
+def test_former_observer_sends_a_new_server_all_data(new_cluster):
+    cluster = new_cluster("zookeeper", "system")
+    cluster.bootstrap()
+    writer = cluster.start_writer()
+    joined = cluster.add_host().start()
+    cluster.wait_for_voters()
+    writer.verify()
+    # Without writes, the highest server id wins the election.
+    while (leader := cluster.leader()) is not joined:
+        leader.stop("server")
+        eventually(lambda: not leader.votes())
+        leader.start()
+        cluster.wait_for_voters()
+    cluster.add_host().start()
+    cluster.wait_for_voters()
+    writer.verify()
+
+
 def test_incomplete_tls_settings_are_refused(new_cluster):
     cluster = new_cluster("zookeeper", secure=True)
     host, *_ = [cluster.add_host().start("agent") for _ in range(3)]
