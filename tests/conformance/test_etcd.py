@@ -168,6 +168,15 @@ def test_credentials_on_a_running_cluster(new_cluster):
     assert "s3cret" not in host.log("agent")
 
 
+def test_an_expired_token_is_renewed(new_cluster):
+    cluster = new_cluster("etcd", secure=True)
+    host = single_host(cluster)
+    host.commands["server"] += " --auth-token-ttl 1 --bcrypt-cost 4"
+    cluster.bootstrap()
+    eventually(lambda: host.log("server").count("invalid auth token") >= 2)
+    wait_until_healthy(host)
+
+
 @pytest.mark.nightly
 @pytest.mark.parametrize("version", VERSIONS)
 def test_grow_before_users_and_with_expiring_tokens(new_cluster, version):
