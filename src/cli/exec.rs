@@ -17,7 +17,7 @@ use super::{
     at::At,
     client::{Client, LOOK},
     condition::{Asker, Condition, Waited},
-    configuration::{self, Configuration, Template},
+    configuration::{Configuration, file::Rendered},
     data_dir::{self, DataDir, Found},
     error::{CliError, ExecError},
     output::{Outcome, Output},
@@ -56,7 +56,7 @@ pub struct ExecArgs {
     configuration: Configuration,
     /// The server's data directory: tells the agent first whether it holds data, and who the server is, by its own data
     /// where the agent has --server, else by an id that is kept there in `.chronik-server-id` [default: what the command
-    /// itself says with --data-dir or data_dir]
+    /// itself says with --data-dir or data_dir; for etcd also ETCD_DATA_DIR or its --config-file]
     #[arg(long, value_name = "DIR")]
     attest: Option<PathBuf>,
     /// The command to become; `{{ }}` in its arguments and in the environment is filled from the decision
@@ -67,8 +67,10 @@ pub struct ExecArgs {
 pub(super) async fn run(mut args: ExecArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     args.configuration.check()?;
     let decides = matches!(args.what, Condition::Bootstrap | Condition::Established);
-    let dir =
-        args.attest.clone().or_else(|| data_dir::named(&args.command, args.configuration.set(), "data_dir"));
+    let dir = match &args.attest {
+        Some(dir) => Some(dir.clone()),
+        None => args.configuration.data_dir(&args.command)?,
+    };
     if decides && dir.is_none() {
         return Err(ExecError::Usage(
             "exec starts no server whose data directory it does not know: name it with --attest DIR",
@@ -244,7 +246,7 @@ async fn prepare(
     let command = args.configuration.apply(&filler, &args.command, data.is_some(), waiting.output)?;
     if let Some(data) = data {
         for (path, text) in data.readdressed(args.configuration.outputs(), &voters)? {
-            configuration::write(&path, text.as_bytes())?;
+            Rendered { path, text, is_private: false }.write()?;
         }
     }
     waiting.end(decision["decision"].as_str().unwrap_or_default());
@@ -269,24 +271,22 @@ async fn follow_server(
     };
     let driver = server.map(|server| server.driver(&Endpoints::new(), &tls, None));
     if matches!(args.what, Condition::Bootstrap | Condition::Established) {
-        let own = driver.as_ref().map(|driver| Template::of(driver.kind()));
+        let kind = driver.as_ref().map(|driver| driver.kind());
         let values =
             driver.as_ref().map_or(Ok(Vec::new()), |driver| driver.values()).map_err(ExecError::from)?;
-        args.configuration.complete(own.unwrap_or_default(), dir, values);
+        args.configuration.complete(kind, dir, values);
     }
     let words = driver.as_ref().and_then(|driver| driver.kind().facts().data);
+    args.configuration.attest(&args.command, dir, words.is_some())?;
     match (driver, words) {
         (Some(driver), Some(words)) => {
-            let set = args.configuration.set();
-            let log_dir = data_dir::named(&args.command, set, words.log_dir).or_else(|| {
-                std::env::var_os(words.log_dir_variable).filter(|dir| !dir.is_empty()).map(PathBuf::from)
-            });
+            let log_dir = args.configuration.log_dir(&args.command, words)?;
             Ok(DataDir::driven(driver, DataPlace { dir: dir.to_owned(), log_dir }, info.id))
         }
         // A file of ours has to keep what the data of other kinds does not say.
         (driver, _) => {
             let name = info.config.node_name.to_string();
-            Ok(DataDir::plain(driver, dir, args.configuration.outputs(), &name)?)
+            Ok(DataDir::plain(driver, dir, &args.configuration.written(dir), &name)?)
         }
     }
 }

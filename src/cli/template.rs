@@ -41,10 +41,10 @@ pub enum TemplateError {
 }
 
 /// The values that texts are filled from.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Filler {
     environment: Environment<'static>,
-    values: Value,
+    values: Map<String, Json>,
     known: String,
     decision: String,
     /// True if the voters, or the members, name this server already.
@@ -74,21 +74,27 @@ impl Filler {
         };
         values.insert("node".to_owned(), node);
         for (key, value) in set {
-            // A number stays one, so that ids can be sorted and added to.
-            let value = value.parse::<u64>().map_or_else(|_| Json::from(value.as_str()), Json::from);
+            // A number stays one, so that ids can be sorted and added to. A password such as `007` stays text.
+            let number = value.parse::<u64>().ok().filter(|number| number.to_string() == *value);
+            let value = number.map_or_else(|| Json::from(value.as_str()), Json::from);
             values.insert(key.clone(), value);
         }
         let known: Vec<&str> = values.keys().map(String::as_str).collect();
         let known = known.join(", ");
         Self {
             environment: environment(unsafe_texts),
-            values: Serde(values).into(),
+            values,
             known,
             decision,
             is_member,
             recovers,
             founders,
         }
+    }
+
+    /// Defines a value unless the user has set it.
+    pub(super) fn set_default(&mut self, key: &str, value: &str) {
+        self.values.entry(key).or_insert_with(|| value.into());
     }
 
     /// True if this server joins, and somebody has to admit it first.
@@ -104,7 +110,7 @@ impl Filler {
     /// Fills `text`; errors name its `place`.
     pub(super) fn fill(&self, place: &str, text: &str) -> Result<String, TemplateError> {
         self.environment
-            .render_str(text, self.values.clone())
+            .render_str(text, Value::from(Serde(&self.values)))
             .map_err(|error| self.explain(place, text, &error))
     }
 

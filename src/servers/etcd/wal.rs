@@ -1,4 +1,4 @@
-//! The ids and the last entry in etcd's write-ahead log. Each of its files begins with a record of its checksum and one of its metadata: the member
+//! The ids, the peer URLs and the last entry in etcd's write-ahead log. Each of its files begins with a record of its checksum and one of its metadata: the member
 //! and the cluster (`server/storage/wal`: a record's length in eight bytes, little-endian, the highest with the padding,
 //! then a protobuf message of a type, a checksum and data).
 
@@ -8,7 +8,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::super::driver::DataError;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::super::driver::{DataError, DataPlace};
 
 /// The types of the first two records.
 const CHECKSUM: u64 = 4;
@@ -18,6 +21,15 @@ const ENTRY: u64 = 2;
 const SNAPSHOT: u64 = 5;
 /// Bytes of the beginning of a file: both records take a hundred.
 const BEGINNING: u64 = 4_096;
+
+/// `raftpb.EntryConfChange`.
+const CONF_CHANGE: u64 = 1;
+
+#[derive(Deserialize)]
+struct Member {
+    #[serde(rename = "peerURLs")]
+    urls: Vec<String>,
+}
 
 /// The ids of a server's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +56,57 @@ pub(super) fn last_entry(dir: &Path) -> Result<Option<u64>, DataError> {
     let begins_with = last.file_stem().and_then(|name| name.to_str()?.split_once('-'));
     let begins_with = begins_with.and_then(|(_, index)| u64::from_str_radix(index, 16).ok());
     Ok(Some(last_index(BufReader::new(file), begins_with.unwrap_or_default().saturating_sub(1))))
+}
+
+impl DataPlace {
+    /// The member's id and peer URLs; `None` if the data does not record them.
+    ///
+    /// Like etcd at startup, this takes the members from the newest snapshot and replays the configuration changes in the log.
+    ///
+    /// # Errors
+    /// The log cannot be read.
+    pub(crate) fn etcd_peer_urls(&self) -> Result<Option<(u64, Vec<String>)>, DataError> {
+        let dir = self.log_dir.clone().unwrap_or_else(|| self.dir.join("member/wal"));
+        let Some(id) = identity(&dir)?.map(|ids| ids.member) else { return Ok(None) };
+        let (snapshot_index, mut member) = in_snapshot(&self.dir.join("member/snap"), id).unzip();
+        let (mut paths, mut buffer) = (files(&dir)?, Vec::new());
+        paths.sort();
+        for path in paths {
+            let mut log = BufReader::new(File::open(&path).map_err(DataError::at(&path))?);
+            while let Some((kind, entry)) = next(&mut log, &mut buffer) {
+                if kind == ENTRY && number(entry, 1) == Some(CONF_CHANGE) && number(entry, 3) > snapshot_index
+                {
+                    member = in_entry(entry, id).or(member);
+                }
+            }
+        }
+        Ok(member.map(|member| (id, member.urls)))
+    }
+}
+
+/// The member in the context of a `raftpb.ConfChange`. Promotions and removals carry no URLs.
+fn in_entry(entry: &[u8], id: u64) -> Option<Member> {
+    let change = field(entry, 4).filter(|change| number(change, 3) == Some(id))?;
+    serde_json::from_slice(field(change, 4)?).ok()
+}
+
+/// The index of the newest snapshot, and the member in it. Its payload is the v2 store as JSON.
+fn in_snapshot(dir: &Path, id: u64) -> Option<(u64, Member)> {
+    let paths = fs::read_dir(dir).ok()?.flatten().map(|entry| entry.path());
+    let file = fs::read(paths.filter(|path| path.extension().is_some_and(|it| it == "snap")).max()?).ok()?;
+    let snapshot = field(&file, 2)?;
+    let store: Value = serde_json::from_slice(field(snapshot, 1)?).ok()?;
+    let key = format!("/Root/Children/0/Children/members/Children/{id:x}/Children/raftAttributes/Value");
+    let member = serde_json::from_str(store.pointer(&key)?.as_str()?).ok()?;
+    Some((number(field(snapshot, 2)?, 2)?, member))
+}
+
+/// The bytes in a field of a protobuf message.
+fn field(message: &[u8], wanted: u64) -> Option<&[u8]> {
+    fields(message).find_map(|field| match field {
+        Field::Bytes(number, bytes) if number == wanted => Some(bytes),
+        Field::Number(..) | Field::Bytes(..) => None,
+    })
 }
 
 /// The index after all records of a file, the last of which may be cut short; `before` is that before them.
@@ -106,7 +169,7 @@ fn record<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
     let (length, padding) = lengths(*head)?;
     let message = rest.get(..length)?;
     *bytes = rest.get(length.checked_add(padding)?..)?;
-    Some((number(message, 1)?, data(message).unwrap_or_default()))
+    Some((number(message, 1)?, field(message, 3).unwrap_or_default()))
 }
 
 /// The lengths of a record's message and of the padding behind it.
@@ -120,14 +183,6 @@ fn lengths(head: [u8; 8]) -> Option<(usize, usize)> {
 fn number(message: &[u8], wanted: u64) -> Option<u64> {
     fields(message).find_map(|field| match field {
         Field::Number(number, value) if number == wanted => Some(value),
-        Field::Number(..) | Field::Bytes(..) => None,
-    })
-}
-
-/// The data of a record.
-fn data(message: &[u8]) -> Option<&[u8]> {
-    fields(message).find_map(|field| match field {
-        Field::Bytes(3, bytes) => Some(bytes),
         Field::Number(..) | Field::Bytes(..) => None,
     })
 }

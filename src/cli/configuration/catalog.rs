@@ -1,0 +1,177 @@
+//! The templates that `exec` can render, and how each is applied.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    str::FromStr,
+};
+
+use super::{chronik, etcd, file, nats, rabbitmq, redis, start::Start, zookeeper};
+use crate::{cli::error::ExecError, servers::Kind};
+
+const ETCD: &str = include_str!("../templates/etcd.args");
+const ETCD_JOIN: &str = include_str!("../templates/etcd.join");
+const CHRONIK: &str = include_str!("../templates/chronik.toml");
+const CHRONIK_JOIN: &str = include_str!("../templates/chronik.join");
+const NATS: &str = include_str!("../templates/nats.conf");
+const RABBITMQ: &str = include_str!("../templates/rabbitmq.conf");
+const REDIS: &str = include_str!("../templates/redis.conf");
+const SENTINEL: &str = include_str!("../templates/sentinel.conf");
+const ZOOKEEPER: &str = include_str!("../templates/zookeeper.cfg");
+
+/// A template that is filled from the decision, beside the command itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Template {
+    /// Arguments for etcd.
+    Etcd,
+    /// The file that nats-server reads, and the argument that names it.
+    Nats,
+    /// The file that rabbitmq-server reads, and the variables by which it knows file, data and name.
+    RabbitMq,
+    /// The file that redis-server reads.
+    Redis,
+    /// The file that its Sentinel reads.
+    Sentinel,
+    /// The file that chronik-server reads.
+    Chronik,
+    /// The file that ZooKeeper reads, and its number beside its data.
+    ZooKeeper,
+    /// A file of the user's own.
+    File(PathBuf),
+}
+
+impl FromStr for Template {
+    type Err = std::convert::Infallible;
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Ok(match text {
+            "etcd" => Self::Etcd,
+            "nats" => Self::Nats,
+            "rabbitmq" => Self::RabbitMq,
+            "redis" => Self::Redis,
+            "sentinel" => Self::Sentinel,
+            "chronik" => Self::Chronik,
+            "zookeeper" => Self::ZooKeeper,
+            path => Self::File(path.into()),
+        })
+    }
+}
+
+impl Template {
+    /// The templates for this kind of server.
+    pub(super) fn of(kind: Kind) -> Vec<Self> {
+        match kind {
+            Kind::Chronik => vec![Self::Chronik],
+            Kind::Etcd => vec![Self::Etcd],
+            Kind::Nats => vec![Self::Nats],
+            Kind::RabbitMq => vec![Self::RabbitMq],
+            Kind::Redis => vec![Self::Redis, Self::Sentinel],
+            Kind::ZooKeeper => vec![Self::ZooKeeper],
+            Kind::Hooks => vec![],
+        }
+    }
+
+    /// The default path of the rendered file, in the data directory `dir`.
+    pub(super) fn place(&self, dir: &Path) -> Option<PathBuf> {
+        let name = match self {
+            Self::Nats => "nats.conf",
+            Self::Chronik => "cluster.toml",
+            Self::ZooKeeper => "zoo.cfg",
+            Self::RabbitMq => "rabbitmq.conf",
+            Self::Redis => "redis.conf",
+            // Sentinel writes there all the time: beside the data, that would look as if Redis had written something.
+            Self::Sentinel => "sentinel/sentinel.conf",
+            Self::Etcd | Self::File(_) => return None,
+        };
+        Some(dir.join(name))
+    }
+
+    /// True if the server never writes the file, so that it is rendered at every start.
+    pub(super) fn is_fresh(&self) -> bool {
+        matches!(self, Self::Nats | Self::RabbitMq | Self::Chronik)
+    }
+
+    /// True if recovery from a lost majority goes through the file, and not through the running server.
+    pub(super) fn tells_recovery(&self) -> bool {
+        !matches!(self, Self::Redis | Self::Sentinel)
+    }
+
+    /// The names of the server's executable.
+    pub(super) fn programs(&self) -> &'static [&'static str] {
+        match self {
+            Self::Etcd => etcd::PROGRAMS,
+            Self::Nats => nats::PROGRAMS,
+            Self::RabbitMq => rabbitmq::PROGRAMS,
+            Self::Redis => redis::PROGRAMS,
+            Self::Chronik => chronik::PROGRAMS,
+            Self::ZooKeeper => zookeeper::PROGRAMS,
+            Self::Sentinel | Self::File(_) => &[],
+        }
+    }
+
+    /// Merges the rendered template with the server's own configuration, or refuses a contradiction.
+    pub(super) fn configure(&self, start: &mut Start<'_>) -> Result<(), ExecError> {
+        match self {
+            Self::Etcd => etcd::configure(start),
+            Self::Nats => nats::configure(start),
+            Self::RabbitMq => rabbitmq::configure(start),
+            Self::Redis => redis::configure(start),
+            Self::Chronik => chronik::configure(start),
+            Self::ZooKeeper => zookeeper::configure(start),
+            Self::Sentinel | Self::File(_) => Ok(()),
+        }
+    }
+
+    /// True if the rendered file holds the server's credential.
+    pub(super) fn holds_secret(&self) -> bool {
+        matches!(self, Self::Redis | Self::Sentinel | Self::ZooKeeper)
+    }
+
+    /// Default values of the server's environment variables. An empty value is not set.
+    pub(super) fn variables(&self) -> &'static [(&'static str, &'static str)] {
+        match self {
+            Self::Chronik => &[
+                ("CHRONIK_UNIFIED_API_PORT", "{{ api_port | default }}"),
+                ("CHRONIK_ADMIN_API_KEY", "{{ api_key | default }}"),
+            ],
+            Self::RabbitMq => &[
+                ("RABBITMQ_NODENAME", "rabbit@{{ host(endpoint(node, 'rabbitmq')) }}"),
+                ("RABBITMQ_USE_LONGNAME", "{{ '.' in host(endpoint(node, 'rabbitmq')) }}"),
+                ("RABBITMQ_MNESIA_BASE", "{{ data_dir | default }}"),
+                ("RABBITMQ_ERLANG_COOKIE", "{{ cookie | default }}"),
+            ],
+            Self::Etcd | Self::Nats | Self::Redis | Self::Sentinel | Self::ZooKeeper | Self::File(_) => &[],
+        }
+    }
+
+    pub(super) fn makes_file(&self) -> bool {
+        *self != Self::Etcd
+    }
+
+    /// The template's name for error messages, and its text.
+    pub(super) fn read(&self) -> Result<(String, String), ExecError> {
+        Ok(match self {
+            Self::Etcd => ("the etcd template".to_owned(), ETCD.to_owned()),
+            Self::Nats => ("the nats template".to_owned(), NATS.to_owned()),
+            Self::RabbitMq => ("the rabbitmq template".to_owned(), RABBITMQ.to_owned()),
+            Self::Redis => ("the redis template".to_owned(), REDIS.to_owned()),
+            Self::Sentinel => ("the sentinel template".to_owned(), SENTINEL.to_owned()),
+            Self::Chronik => ("the chronik template".to_owned(), CHRONIK.to_owned()),
+            Self::ZooKeeper => ("the zookeeper template".to_owned(), ZOOKEEPER.to_owned()),
+            Self::File(path) => {
+                let text = fs::read_to_string(path).map_err(file::at("cannot read", path))?;
+                (path.display().to_string(), text)
+            }
+        })
+    }
+
+    /// Instructions for adding the server to its cluster by hand.
+    pub(super) fn admission(&self) -> Option<&'static str> {
+        match self {
+            Self::Etcd => Some(ETCD_JOIN),
+            Self::Chronik => Some(CHRONIK_JOIN),
+            Self::Nats | Self::RabbitMq | Self::Redis | Self::Sentinel | Self::ZooKeeper | Self::File(_) => {
+                None
+            }
+        }
+    }
+}

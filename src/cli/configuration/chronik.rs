@@ -1,0 +1,79 @@
+//! Chronik's effective configuration: one TOML file, whose node id a flag or variable overrides. In a cluster, Chronik takes its
+//! data directory and peers from that file only.
+
+use std::path::Path;
+
+use toml::{Table, Value};
+
+use super::{
+    setting::{Setting, refuse},
+    start::Start,
+};
+use crate::cli::error::ExecError;
+
+pub(super) const PROGRAMS: &[&str] = &["chronik-server"];
+
+/// Makes Chronik read the generated file, with the user's merged into it.
+pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
+    let mut merged = parse(start, start.path)?;
+    let flag = start.launch.flag(&["c", "config"]);
+    let named = flag.clone().or_else(|| start.launch.variable("CHRONIK_CONFIG"));
+    let is_readable = |named: &Setting| named.is_literal() && !start.launch.is_in_container();
+    if let Some(named) = named.filter(|named| is_readable(named) && !start.is_generated(&named.value)) {
+        let file = Path::new(&named.value);
+        let own = parse(start, file)?;
+        setting(file, &own, "data_dir").map_or(Ok(()), |dir| start.check_data_dir(&dir))?;
+        if start.has_data && flag.is_some() && own.contains_key("peers") {
+            // A member of a cluster that predates the agents.
+            return Ok(());
+        }
+        merge(start, &mut merged, file, own)?;
+        start.text = merged.to_string();
+        if flag.is_some() {
+            start.launch.redirect(&named.value, start.path)?;
+        }
+    }
+    setting(start.path, &merged, "data_dir").map_or(Ok(()), |dir| start.check_data_dir(&dir))?;
+    let node_id = start.launch.flag(&["node-id"]).or_else(|| start.launch.variable("CHRONIK_NODE_ID"));
+    if let Some((own, ours)) = node_id.zip(setting(start.path, &merged, "node_id")) {
+        own.require(&ours.value)?;
+    }
+    if let (Some(own), Ok(key)) = (start.launch.variable("CHRONIK_ADMIN_API_KEY"), start.value("api_key")) {
+        own.require_secret(&key)?;
+    }
+    if let (Some(own), Ok(port)) =
+        (start.launch.variable("CHRONIK_UNIFIED_API_PORT"), start.value("api_port"))
+    {
+        own.require(&port)?;
+    }
+    if flag.is_some() { Ok(()) } else { start.pass_file(Some("--config")) }
+}
+
+fn merge(start: &mut Start<'_>, merged: &mut Table, file: &Path, own: Table) -> Result<(), ExecError> {
+    for (key, value) in own {
+        let is_decided = ["enabled", "node_id", "peers", "advertise", "auto_recover"].contains(&key.as_str());
+        match (merged.get_mut(&key), value) {
+            (Some(ours), value) if is_decided && *ours != value => {
+                let own = Setting::in_file(file, &key, "");
+                if !start.has_data {
+                    return Err(own.overrides_membership());
+                }
+                start.note_replaced(&own);
+            }
+            (Some(Value::Table(ours)), Value::Table(own)) => ours.extend(own),
+            (_, value) => merged.extend([(key, value)]),
+        }
+    }
+    Ok(())
+}
+
+fn parse(start: &Start<'_>, file: &Path) -> Result<Table, ExecError> {
+    start.read(file)?.parse().map_err(|error: toml::de::Error| {
+        refuse(format!("{} is not valid TOML ({})", file.display(), error.message()), "correct the file")
+    })
+}
+
+fn setting(file: &Path, table: &Table, key: &str) -> Option<Setting> {
+    let value = table.get(key)?;
+    Some(Setting::in_file(file, key, value.as_str().map_or_else(|| value.to_string(), str::to_owned)))
+}

@@ -1,0 +1,73 @@
+//! Reads and writes a server's configuration files.
+
+use std::{
+    fs,
+    io::{self, Write as _},
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown},
+    path::{Path, PathBuf},
+};
+
+use super::setting::{refuse, resolve};
+use crate::cli::{data_dir, error::ExecError};
+
+/// A file to write.
+#[derive(Debug)]
+pub(in crate::cli) struct Rendered {
+    pub(in crate::cli) path: PathBuf,
+    pub(in crate::cli) text: String,
+    /// True if it may hold secrets.
+    pub(in crate::cli) is_private: bool,
+}
+
+impl Rendered {
+    pub(super) fn private(path: PathBuf, text: String) -> Self {
+        Self { path, text, is_private: true }
+    }
+
+    /// Writes in place, because the path may be a mount or a link. Syncs, because it may never be written again once the server
+    /// has data.
+    pub(in crate::cli) fn write(&self) -> Result<(), ExecError> {
+        let write = || {
+            let dir = data_dir::above(&self.path);
+            data_dir::make(dir)?;
+            let is_new = !self.path.exists();
+            let mode = if self.is_private { 0o600 } else { 0o666 };
+            let mut file =
+                fs::File::options().write(true).create(true).truncate(true).mode(mode).open(&self.path)?;
+            let found = file.metadata()?;
+            if self.is_private && found.is_file() && (is_new || found.mode() & 0o004 != 0) {
+                file.set_permissions(fs::Permissions::from_mode(mode))?;
+                if found.uid() == 0 {
+                    // A server that drops root must still read it. This fails in a user namespace that lacks the owner.
+                    let owner = fs::metadata(dir)?;
+                    fchown(&file, Some(owner.uid()), Some(owner.gid())).ok();
+                }
+            }
+            file.write_all(self.text.as_bytes())?;
+            if found.is_file() { file.sync_all() } else { Ok(()) }
+        };
+        write().map_err(at("cannot write", &self.path))
+    }
+}
+
+/// Reads a configuration file as it will be once `pending` is written. Invalid UTF-8 is tolerated in comment lines only.
+pub(super) fn read(path: &Path, pending: &[Rendered]) -> Result<String, ExecError> {
+    if let Some(file) = pending.iter().find(|file| resolve(&file.path) == resolve(path)) {
+        return Ok(file.text.clone());
+    }
+    let bytes = fs::read(path).map_err(at("cannot read", path))?;
+    let is_invalid = |line: &[u8]| str::from_utf8(line).is_err() && !line.trim_ascii().starts_with(b"#");
+    if bytes.contains(&0) || bytes.split(|byte| *byte == b'\n').any(is_invalid) {
+        return Err(refuse(format!("{} is not UTF-8 text", path.display()), "save it as UTF-8"));
+    }
+    Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
+}
+
+/// The files that match a pattern with wildcards, in alphabetical order.
+pub(super) fn matching(pattern: &str) -> Vec<PathBuf> {
+    glob::glob(pattern).into_iter().flatten().flatten().filter(|path| path.is_file()).collect()
+}
+
+pub(super) fn at(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ExecError {
+    move |error| ExecError::File { what, path: path.to_owned(), error }
+}

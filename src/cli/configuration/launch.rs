@@ -1,0 +1,215 @@
+//! The command line and environment of a server, seen through wrappers such as `env`, `sudo` and `sh -c`.
+
+use std::{
+    collections::BTreeMap,
+    ffi::{OsStr, OsString},
+    fs::File,
+    io::Read as _,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use super::setting::{Setting, refuse};
+use crate::cli::error::ExecError;
+
+const SHELLS: &[&str] = &["sh", "ash", "bash", "dash", "ksh", "zsh"];
+/// Wrappers after which a path no longer means what it means to `exec`.
+const CONTAINERS: &[&str] = &["docker", "podman", "nerdctl", "ctr", "chroot", "bwrap", "systemd-nspawn"];
+/// Enough for any wrapper script, without reading a whole binary.
+const MAX_SCRIPT_BYTES: u64 = 64 * 1024;
+
+/// A command that is about to be started.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Launch {
+    pub(super) words: Vec<OsString>,
+    pub(super) env: BTreeMap<OsString, OsString>,
+    /// The names of the server's executable.
+    pub(super) programs: &'static [&'static str],
+}
+
+impl Launch {
+    pub(super) fn into_command(self) -> Command {
+        let mut words = self.words.into_iter();
+        let mut command = Command::new(words.next().unwrap_or_default());
+        command.args(words).env_clear().envs(self.env);
+        command
+    }
+
+    /// True if the command line names the server, not just a wrapper of it.
+    pub(super) fn names_server(&self) -> bool {
+        self.position(&self.expanded()).is_some()
+    }
+
+    /// True if no script stands between the command line and the server, so that all settings are visible.
+    pub(super) fn is_direct(&self) -> bool {
+        self.names_server() && self.inline_script().is_none() && !self.is_in_container()
+    }
+
+    pub(super) fn is_in_container(&self) -> bool {
+        self.expanded()
+            .iter()
+            .take_while(|word| !self.is_program(word))
+            .any(|word| CONTAINERS.contains(&file_name(word)) && !Path::new(word).is_dir())
+    }
+
+    /// The words before the server's executable.
+    pub(super) fn wrapper(&self) -> Vec<String> {
+        let mut words = self.expanded();
+        words.truncate(self.position(&words).unwrap_or(0));
+        words
+    }
+
+    /// The server's arguments. An unknown wrapper is assumed to pass on its own.
+    pub(super) fn arguments(&self) -> Vec<String> {
+        let words = self.expanded();
+        let first = self.position(&words).unwrap_or(0) + 1;
+        words.into_iter().skip(first).collect()
+    }
+
+    /// The last flag with one of these names: one or two dashes, then `=VALUE` or the next word. A bare flag is `true`.
+    pub(super) fn flag(&self, names: &[&str]) -> Option<Setting> {
+        let words = self.arguments();
+        words.iter().enumerate().rev().find_map(|(at, word)| {
+            let next = words.get(at + 1).filter(|next| !next.starts_with('-'));
+            let (name, value) = word.split_once('=').unwrap_or((word, next.map_or("true", String::as_str)));
+            let is_match = name.starts_with('-') && names.contains(&name.trim_start_matches('-'));
+            is_match.then(|| Setting { origin: name.to_owned(), value: value.to_owned() })
+        })
+    }
+
+    /// A variable that is set and not empty, in the environment or as in `env NAME=VALUE server`.
+    pub(super) fn variable(&self, name: &str) -> Option<Setting> {
+        let prefix = format!("{name}=");
+        let assigned =
+            self.wrapper().iter().rev().find_map(|word| word.strip_prefix(&prefix).map(str::to_owned));
+        let value =
+            assigned.or_else(|| Some(self.env.get(OsStr::new(name))?.to_string_lossy().into_owned()))?;
+        (!value.is_empty()).then(|| Setting { origin: name.to_owned(), value })
+    }
+
+    pub(super) fn unset(&mut self, name: &str) {
+        self.env.remove(OsStr::new(name));
+        if self.is_direct() {
+            self.words.retain(|word| !word.to_string_lossy().starts_with(&format!("{name}=")));
+        }
+    }
+
+    pub(super) fn append(&mut self, word: impl Into<OsString>) {
+        // The first word after `sh -c SCRIPT` becomes `$0`, which "$@" leaves out.
+        let last = self.inline_script().filter(|(at, _)| at + 1 == self.words.len());
+        if last.is_some_and(|(_, script)| !script.contains("$0") && !script.contains("${0")) {
+            self.words.push("sh".into());
+        }
+        self.words.push(word.into());
+    }
+
+    /// Makes the argument that names the file `old` name `new` instead.
+    pub(super) fn redirect(&mut self, old: &str, new: &Path) -> Result<(), ExecError> {
+        for word in self.words.iter_mut().rev() {
+            let prefix = word.to_str().and_then(|word| word.strip_suffix(old));
+            if let Some(prefix) =
+                prefix.filter(|it| it.is_empty() || it.starts_with('-') && it.ends_with('='))
+            {
+                *word = [OsStr::new(prefix), new.as_os_str()].into_iter().collect();
+                return Ok(());
+            }
+        }
+        let cause = format!("a shell script names {old}, so the server would not get the cluster settings");
+        Err(refuse(cause, "name the file on the command line and pass it on with \"$@\""))
+    }
+
+    /// The text of the shell script that runs the server, without comment lines.
+    pub(super) fn script(&self) -> Option<String> {
+        let text = self.inline_script().map(|(_, text)| text).or_else(|| self.script_file())?;
+        let lines: Vec<&str> = text.lines().filter(|line| !line.trim_start().starts_with('#')).collect();
+        let mut words = lines.iter().flat_map(|line| line.split([' ', '\t', ';', '"', '\'']));
+        words.any(|word| self.is_program(word)).then(|| lines.join("\n"))
+    }
+
+    /// Refuses a shell script that never reads its arguments, unless it has `substitute` and so does not need them.
+    pub(super) fn require_forwarding(&self, substitute: &str) -> Result<(), ExecError> {
+        let marks = ["$@", "${@", "$*", "${*", "$1", "${1", "$2", substitute];
+        if self.script().is_none_or(|script| marks.iter().any(|mark| script.contains(mark))) {
+            return Ok(());
+        }
+        Err(refuse(
+            "the shell script that runs it would drop the arguments with the cluster settings",
+            "end the server's command in the script with \"$@\"",
+        ))
+    }
+
+    /// The path of the server's executable.
+    pub(super) fn executable(&self) -> Option<PathBuf> {
+        let words = self.expanded();
+        self.locate(&words[self.position(&words)?])
+    }
+
+    fn locate(&self, program: &str) -> Option<PathBuf> {
+        if program.contains('/') {
+            return Some(program.into());
+        }
+        let dirs = std::env::split_paths(self.env.get(OsStr::new("PATH"))?);
+        dirs.map(|dir| dir.join(program)).find(|path| path.is_file())
+    }
+
+    fn texts(&self) -> Vec<String> {
+        self.words.iter().map(|word| word.to_string_lossy().into_owned()).collect()
+    }
+
+    fn is_program(&self, word: &str) -> bool {
+        self.programs.contains(&file_name(word)) && !word.contains('=')
+    }
+
+    /// The index of the server's executable. A user or a directory may have the same name, as in `sudo -u etcd`.
+    fn position(&self, words: &[String]) -> Option<usize> {
+        (0..words.len()).find(|&at| {
+            let previous = at.checked_sub(1).map_or("", |before| &words[before]);
+            let is_value = ["-u", "-g", "-p"].contains(&previous)
+                || previous.starts_with('-')
+                    && ["dir", "user", "name", "id"].iter().any(|end| previous.ends_with(end));
+            let is_dir = words[at].contains('/') && Path::new(&words[at]).is_dir();
+            self.is_program(&words[at]) && !is_value && !is_dir
+        })
+    }
+
+    /// The index and text of the script in `sh -c SCRIPT`.
+    fn inline_script(&self) -> Option<(usize, String)> {
+        let words = self.texts();
+        let shell = words.iter().position(|word| SHELLS.contains(&file_name(word)) || word == "su")?;
+        let is_option = |word: &str| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
+        // After `sh FILE`, a `-c` belongs to that file.
+        let has_options = words[shell] == "su" || words.get(shell + 1)?.starts_with('-');
+        let at = (shell..words.len()).find(|&at| has_options && is_option(&words[at]))? + 1;
+        Some((at, words.get(at)?.clone()))
+    }
+
+    fn script_file(&self) -> Option<String> {
+        let words = self.texts();
+        let by_shell = SHELLS.contains(&file_name(words.first()?));
+        let name = words.get(usize::from(by_shell)).filter(|_| !self.names_server())?;
+        let path = if by_shell { name.into() } else { self.locate(name)? };
+        let mut text = String::new();
+        File::open(path).ok()?.take(MAX_SCRIPT_BYTES).read_to_string(&mut text).ok()?;
+        let interpreter = text.lines().next()?.strip_prefix("#!").unwrap_or_default();
+        let is_shell = interpreter.split_whitespace().any(|word| SHELLS.contains(&file_name(word)));
+        (by_shell || is_shell).then_some(text)
+    }
+
+    /// The words, with an inline script replaced by its command that runs the server.
+    fn expanded(&self) -> Vec<String> {
+        let words = self.texts();
+        let Some((at, script)) = self.inline_script() else { return words };
+        let passed = words.get(at + 2..).unwrap_or_default();
+        let script = script.replace("\\\n", " ");
+        let commands = script.split(['\n', ';', '&', '|']).filter_map(shlex::split);
+        let command = commands.rev().find(|command| self.position(command).is_some());
+        let command = command.unwrap_or_else(|| vec!["$@".to_owned()]).into_iter().flat_map(|word| {
+            if ["$@", "${@}", "$*"].contains(&word.as_str()) { passed.to_vec() } else { vec![word] }
+        });
+        words[..at - 1].iter().cloned().chain(command).collect()
+    }
+}
+
+fn file_name(word: &str) -> &str {
+    word.rsplit('/').next().unwrap_or(word)
+}

@@ -1,0 +1,94 @@
+//! NATS's effective configuration: flags override the file, and a later block replaces an earlier one (`server/opts.go`).
+
+use std::path::{Path, PathBuf};
+
+use super::{
+    file::Rendered,
+    nats_file::Outline,
+    setting::{Setting, is_loopback, refuse, resolve, split_address},
+    start::Start,
+};
+use crate::cli::error::ExecError;
+
+pub(super) const PROGRAMS: &[&str] = &["nats-server"];
+const STORE: &[&str] =
+    &["jetstream.store_dir", "jetstream.storedir", "jetstream.store", "store_dir", "storedir"];
+
+/// Makes NATS read the generated file, followed by the user's if there is one.
+pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
+    let generated = Outline::of(start, &[start.path])?;
+    let Some(named) = start.launch.flag(&["c", "config"]) else {
+        check(start, &generated, &generated)?;
+        return start.pass_file(Some("--config"));
+    };
+    if !named.is_literal() || start.launch.is_in_container() {
+        return Ok(());
+    }
+    let file = Path::new(&named.value);
+    let own = Outline::of(start, &[file])?;
+    if own.includes_generated {
+        return check(start, &own, &generated);
+    }
+    if start.has_data && own.get(&["server_name"]).and(own.get(&["cluster.routes"])).is_some() {
+        // A member of a cluster that predates the agents.
+        return store(start, &own).map_or(Ok(()), |store| start.check_data_dir(&store));
+    }
+    check(start, &Outline::of(start, &[start.path, file])?, &generated)?;
+    // Includes, unlike a copy, keep `nats-server --signal reload` working. Their paths must be relative.
+    let merged = resolve(start.path).with_added_extension("merged");
+    let root: PathBuf = merged.ancestors().skip(2).map(|_| "..").collect();
+    let include = |file: &Path| {
+        // The link, not its target: a mounted file may be replaced by pointing the link elsewhere.
+        let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned()).display().to_string();
+        if file.contains(['"', '\n']) {
+            return Err(refuse(format!("NATS cannot include the path {file:?}"), "rename the file"));
+        }
+        Ok(format!("include \"{}{file}\"\n", root.display()))
+    };
+    start.launch.redirect(&named.value, &merged)?;
+    start.files.push(Rendered::private(merged, include(start.path)? + &include(file)?));
+    Ok(())
+}
+
+fn store(start: &Start<'_>, file: &Outline) -> Option<Setting> {
+    start.launch.flag(&["sd", "store_dir"]).or_else(|| file.get(STORE))
+}
+
+fn check(start: &Start<'_>, file: &Outline, generated: &Outline) -> Result<(), ExecError> {
+    let get = |flags: &[&str], keys: &[&str]| start.launch.flag(flags).or_else(|| file.get(keys));
+    let expected = |key| generated.get(&[key]).map(|setting| setting.value).unwrap_or_default();
+    let lost = |block: &str, key: &str| {
+        let origin = file.get(&[block]).map_or_else(|| block.to_owned(), |block| block.origin);
+        let cause = format!("{origin} replaces the generated block and has no `{key}`");
+        refuse(cause, &format!("remove the block, or add `{key}` to it"))
+    };
+    start.check_data_dir(&store(start, file).ok_or_else(|| lost("jetstream", "store_dir"))?)?;
+    if let Some(name) = get(&["n", "name", "server_name"], &["server_name"]) {
+        name.require(&expected("server_name"))?;
+    }
+    let routes = get(&["routes"], &["cluster.routes"]).ok_or_else(|| lost("cluster", "routes"))?;
+    if !start.has_data {
+        let name = get(&["cluster_name"], &["cluster.name"]).ok_or_else(|| lost("cluster", "name"))?;
+        name.require(&expected("cluster.name"))?;
+        let is_member = |url: &str| start.text.contains(url.rsplit(['/', '@']).next().unwrap_or(url).trim());
+        if routes.origin.starts_with('-') && routes.is_literal() && !routes.value.split(',').any(is_member) {
+            return Err(routes.overrides_membership());
+        }
+    }
+    let route = get(&["cluster", "cluster_listen"], &["cluster.port", "cluster.listen"]);
+    let client = get(&["p", "port"], &["port", "listen"]);
+    for (endpoint, listen) in [("nats-route", &route), ("nats", &client)] {
+        let port = start.value(&format!("port(endpoint(node, '{endpoint}'))"))?;
+        listen.iter().try_for_each(|listen| listen.require_port(endpoint, &port))?;
+    }
+    // NATS applies `host` and `listen` in random order.
+    let listen = file.get(&["listen"]).map(|listen| listen.value).unwrap_or_default();
+    let is_wider = |host: &Setting| is_loopback(&host.value) && !is_loopback(split_address(&listen).0);
+    match file.get(&["host", "net"]).filter(is_wider) {
+        Some(host) if start.launch.flag(&["a", "addr", "net"]).is_none() => Err(refuse(
+            format!("{host}, but the server is to accept clients at {listen}"),
+            "remove the setting; `--set bind=ADDRESS` restricts the listeners",
+        )),
+        _ => Ok(()),
+    }
+}

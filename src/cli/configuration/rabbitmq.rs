@@ -1,0 +1,183 @@
+//! RabbitMQ's effective configuration. Its start script sources rabbitmq-env.conf, so `RABBITMQ_NAME` there overrides the
+//! environment, while a bare `NAME` is only a fallback. conf.d overrides the main file, and advanced.config overrides both.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use super::{
+    file::matching,
+    launch::Launch,
+    setting::{Setting, refuse},
+    start::Start,
+};
+use crate::cli::error::ExecError;
+
+pub(super) const PROGRAMS: &[&str] = &["rabbitmq-server"];
+const CONFIG_FILE: &str = "RABBITMQ_CONFIG_FILE";
+
+/// Makes RabbitMQ read the generated file, with the user's main file merged into it.
+pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
+    if start.launch.is_in_container() {
+        start.launch.env.entry(CONFIG_FILE.into()).or_insert_with(|| start.path.into());
+        return Ok(());
+    }
+    let variables = Variables::load(start)?;
+    check_identity(start, &variables)?;
+    let extra = variables.path("CONFIG_FILES", "conf.d/*.conf");
+    let extra = if extra.is_dir() { extra.join("*") } else { extra }.display().to_string();
+    let main = variables.path("CONFIG_FILE", "rabbitmq.conf");
+    let main = if main.extension().is_none() { main.with_extension("conf") } else { main };
+    // Peer discovery runs only on a node without data.
+    if !start.has_data {
+        check_discovery(start, &variables, &extra)?;
+    }
+    let is_named = variables.exact(CONFIG_FILE);
+    let is_extra = glob::Pattern::new(&extra).is_ok_and(|pattern| pattern.matches_path(start.path));
+    if is_named.is_some() && (is_extra || start.is_generated(&main)) {
+        return Ok(());
+    }
+    let is_classic = !main.with_extension("conf").exists() && main.with_extension("config").exists()
+        || main.extension().is_some_and(|extension| extension == "config");
+    if let Some(named) = is_named.filter(|it| it.origin != CONFIG_FILE || is_classic || !it.is_literal()) {
+        let cause = format!("{named}, so RabbitMQ would not read the cluster settings");
+        let fix = "name a .conf file with CONFIG_FILE in rabbitmq-env.conf instead";
+        return if start.has_data { Ok(()) } else { Err(refuse(cause, fix)) };
+    }
+    let is_rendered = start.files.iter().any(|file| file.path == main);
+    if (main.is_file() || is_rendered) && !is_classic && !start.is_generated(&main) {
+        merge(start, &main)?;
+    }
+    start.launch.unset(CONFIG_FILE);
+    start.launch.env.insert(CONFIG_FILE.into(), std::path::absolute(start.path).unwrap_or_default().into());
+    Ok(())
+}
+
+fn check_identity(start: &Start<'_>, variables: &Variables) -> Result<(), ExecError> {
+    let wrapper = start.launch.wrapper();
+    let keeps_environment = wrapper
+        .iter()
+        .any(|word| word.starts_with("--preserve-env") || word.starts_with('-') && word.contains('E'));
+    if wrapper.iter().any(|word| Path::new(word).ends_with("sudo")) && !keeps_environment && !start.has_data {
+        return Err(refuse("sudo would drop the variables with the cluster settings", "use `sudo -E`"));
+    }
+    let own_dir = variables.get("MNESIA_DIR");
+    let base = variables.get("MNESIA_BASE");
+    own_dir.as_ref().or(base.as_ref()).map_or(Ok(()), |dir| start.check_data_dir(dir))?;
+    let Some(name) = variables.get("NODENAME").filter(|name| name.is_literal() && name.value.contains('@'))
+    else {
+        return Ok(());
+    };
+    let host = start.value("host(endpoint(node, 'rabbitmq'))")?;
+    let fix = "start the agent with --endpoint rabbitmq=HOST:25672 for the node rabbit@HOST";
+    if !start.has_data && name.value != format!("rabbit@{host}") {
+        let cause = format!("{name}, but the other nodes look for rabbit@{host}");
+        return Err(refuse(cause, &format!("remove the setting, or {fix}")));
+    }
+    // The data is in a subdirectory named after the node. Under another name, RabbitMQ starts empty.
+    let base = base.filter(|base| own_dir.is_none() && !Path::new(&base.value).join(&name.value).exists());
+    let entries = base.into_iter().filter_map(|base| fs::read_dir(base.value).ok()).flatten().flatten();
+    match entries.map(|entry| entry.path()).find(|dir| dir.join("msg_stores").is_dir()) {
+        Some(other) => Err(refuse(
+            format!("{name}, but the data in {} belongs to another node name", other.display()),
+            &format!("{fix}, or empty the data directory if that data is not needed"),
+        )),
+        None => Ok(()),
+    }
+}
+
+fn check_discovery(start: &Start<'_>, variables: &Variables, extra: &str) -> Result<(), ExecError> {
+    for file in matching(extra).into_iter().filter(|file| !start.is_generated(file)) {
+        if let Some((key, _)) =
+            start.read(&file)?.lines().filter_map(assignment).find(|pair| selects_peers(*pair))
+        {
+            return Err(Setting::in_file(&file, key, "").overrides_membership());
+        }
+    }
+    let file = variables.path("ADVANCED_CONFIG_FILE", "advanced.config");
+    let text = if file.is_file() { start.read(&file)? } else { String::new() };
+    let code: String = text.lines().filter_map(|line| line.split('%').next()).collect();
+    let flags = ["SERVER_START_ARGS", "SERVER_ADDITIONAL_ERL_ARGS"].map(|name| variables.get(name));
+    for key in ["cluster_nodes", "peer_discovery_backend"] {
+        let advanced = Setting::in_file(&file, key, &code);
+        if let Some(own) = flags.iter().flatten().chain([&advanced]).find(|own| own.value.contains(key)) {
+            return Err(own.overrides_membership());
+        }
+    }
+    match (variables.get("ERLANG_COOKIE").filter(Setting::is_literal), start.value("cookie")) {
+        (Some(own), Ok(cookie)) => own.require_secret(&cookie),
+        _ => Ok(()),
+    }
+}
+
+/// Adds the user's settings to the generated ones. The user's win, except for cluster formation.
+fn merge(start: &mut Start<'_>, file: &Path) -> Result<(), ExecError> {
+    let generated = std::mem::take(&mut start.text);
+    let mut ours: Vec<&str> = generated.lines().collect();
+    for line in start.read(file)?.lines() {
+        if let Some((key, value)) = assignment(line) {
+            let is_same = |line: &&str| {
+                let is_listener = key.starts_with("listeners.tcp") && line.starts_with("listeners.tcp");
+                is_listener || assignment(line).is_some_and(|(ours, _)| ours == key)
+            };
+            if selects_peers((key, value))
+                || key.starts_with("cluster_formation.") && ours.iter().any(is_same)
+            {
+                start.note_replaced(&Setting::in_file(file, key, value));
+                continue;
+            }
+            ours.retain(|line| !is_same(line));
+        }
+        start.text.extend([line, "\n"]);
+    }
+    start.text.extend(ours.into_iter().flat_map(|line| [line, "\n"]));
+    Ok(())
+}
+
+fn selects_peers((key, value): (&str, &str)) -> bool {
+    key.starts_with("cluster_formation.classic_config.")
+        || key == "cluster_formation.peer_discovery_backend" && !value.contains("classic")
+}
+
+fn assignment(line: &str) -> Option<(&str, &str)> {
+    let (key, value) = line.split_once('=').filter(|(key, _)| !key.contains('#'))?;
+    Some((key.trim(), value.trim()))
+}
+
+/// The environment and the assignments in rabbitmq-env.conf. That file is never executed: `exec` may run as root, and the file
+/// belongs to the rabbitmq user.
+struct Variables {
+    launch: Launch,
+    file: Vec<(String, Setting)>,
+}
+
+impl Variables {
+    fn load(start: &Start<'_>) -> Result<Self, ExecError> {
+        let mut variables = Self { launch: start.launch.clone(), file: Vec::new() };
+        let path = variables.path("CONF_ENV_FILE", "rabbitmq-env.conf");
+        let text = if path.is_file() { start.read(&path)? } else { String::new() };
+        for word in text.lines().filter_map(shlex::split).flatten() {
+            let setting =
+                assignment(&word).map(|(key, value)| (key.to_owned(), Setting::in_file(&path, key, value)));
+            variables.file.extend(setting);
+        }
+        Ok(variables)
+    }
+
+    fn exact(&self, name: &str) -> Option<Setting> {
+        let assigned = self.file.iter().rfind(|(key, _)| key == name).map(|(_, setting)| setting.clone());
+        assigned.or_else(|| self.launch.variable(name))
+    }
+
+    fn get(&self, name: &str) -> Option<Setting> {
+        self.exact(&format!("RABBITMQ_{name}")).or_else(|| self.exact(name))
+    }
+
+    fn path(&self, name: &str, default: &str) -> PathBuf {
+        // The generic Unix build keeps its configuration in its own tree.
+        let own = self.launch.executable().map(|path| path.with_file_name("../etc/rabbitmq"));
+        let dir = own.filter(|dir| dir.is_dir()).unwrap_or_else(|| "/etc/rabbitmq".into());
+        self.get(name).map_or_else(|| dir.join(default), |path| path.value.into())
+    }
+}

@@ -1,0 +1,157 @@
+//! Redis's effective configuration: the file in the first argument with its includes, then the flags. The last directive wins.
+
+use std::path::Path;
+
+use super::{
+    file::matching,
+    setting::{Setting, is_loopback, refuse},
+    start::Start,
+};
+use crate::cli::error::ExecError;
+
+pub(super) const PROGRAMS: &[&str] = &["redis-server", "valkey-server"];
+/// Begins a merged file. `CONFIG REWRITE` preserves comments.
+const MERGED: &str = "# Merged by chronik-agent from the user's file and the cluster settings.";
+/// Ends an include cycle.
+const MAX_DEPTH: usize = 16;
+
+/// Makes Redis read the generated file. The user's file is copied into it, because Redis rewrites the file it was started with.
+pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
+    if !start.launch.names_server() || start.launch.is_in_container() {
+        return Ok(());
+    }
+    let arguments = start.launch.arguments();
+    let named = arguments.first().filter(|word| !word.starts_with("--"));
+    if named.is_some_and(|file| file.contains('$')) || arguments.iter().any(|word| word == "--sentinel") {
+        return Ok(());
+    }
+    let generated = Directives::of(start, Some(start.path), &[])?;
+    let own = Directives::of(start, named.map(Path::new), &arguments)?;
+    if own.includes_generated {
+        return check(start, &own, &generated);
+    }
+    let Some(file) = named.filter(|_| !start.is_kept || start.text.contains(MERGED)) else {
+        let path = start.path.display();
+        let cause = format!("Redis would not read {path}, which holds its replication role");
+        return Err(refuse(cause, "make that file its first argument, and put your settings there"));
+    };
+    if !start.is_kept {
+        merge(start, Path::new(file), &generated)?;
+    }
+    check(start, &Directives::of(start, Some(start.path), &arguments)?, &generated)?;
+    start.use_copy_of(file)
+}
+
+fn merge(start: &mut Start<'_>, file: &Path, generated: &Directives) -> Result<(), ExecError> {
+    let mut own = Directives::of(start, Some(file), &[])?;
+    // Values of the stock redis.conf, which express no choice.
+    let stock = [("dir", "./"), ("port", "6379")];
+    own.all.retain(|(key, setting)| !stock.contains(&(key.as_str(), setting.value.as_str())));
+    check(start, &own, generated)?;
+    let is_remote =
+        |bind: &Setting| bind.value.split(' ').any(|host| !is_loopback(host.trim_start_matches('-')));
+    let mut text = format!("{MERGED}\n{}\n", start.read(file)?);
+    for line in start.text.clone().lines() {
+        let key = line.split(' ').next().unwrap_or_default();
+        match own.get(key).filter(|own| generated.get(key).is_some_and(|ours| ours.value != own.value)) {
+            // The user's value is the stricter one.
+            Some(own) if key == "bind" && is_remote(own) => continue,
+            Some(own) if key == "min-replicas-to-write" && own.value != "0" => continue,
+            Some(own) if key == "bind" && generated.get("masterauth").is_none() => {
+                let cause = format!("{own}, so replicas cannot connect, and Redis has no password");
+                return Err(refuse(cause, "give the agent --server-secret-file, or change the setting"));
+            }
+            Some(own) => start.note_replaced(own),
+            None => {}
+        }
+        text.extend([line, "\n"]);
+    }
+    start.text = text;
+    Ok(())
+}
+
+fn check(start: &Start<'_>, own: &Directives, generated: &Directives) -> Result<(), ExecError> {
+    if let Some(dir) = own.get("dir") {
+        start.check_data_dir(dir)?;
+    }
+    if let Some(cluster) = own.get("cluster-enabled").filter(|own| own.value.eq_ignore_ascii_case("yes")) {
+        return Err(cluster.overrides_membership());
+    }
+    // After a failover Redis records its role in its file. A flag would undo that at every start.
+    let is_other = |own: &&Setting| generated.get("replicaof").is_none_or(|ours| ours.value != own.value);
+    let is_users = |own: &&Setting| !start.has_data || own.origin.starts_with('-');
+    if let Some(master) = own.get("replicaof").filter(is_other).filter(is_users) {
+        return Err(master.overrides_membership());
+    }
+    let port = start.value("port(endpoint(node, 'redis'))")?;
+    if own.get("tls-port").or(generated.get("tls-port")).is_none_or(|tls| tls.value != port) {
+        own.get("port").map_or(Ok(()), |own| own.require_port("redis", &port))?;
+    }
+    for key in ["requirepass", "masterauth"] {
+        if let Some((own, ours)) = own.get(key).zip(generated.get(key)).filter(|_| !start.has_data) {
+            own.require_secret(&ours.value)?;
+        }
+    }
+    Ok(())
+}
+
+/// Directives in the order in which Redis applies them.
+#[derive(Default)]
+struct Directives {
+    all: Vec<(String, Setting)>,
+    includes_generated: bool,
+}
+
+impl Directives {
+    fn of(start: &Start<'_>, file: Option<&Path>, arguments: &[String]) -> Result<Self, ExecError> {
+        let mut directives = Self::default();
+        file.map_or(Ok(()), |file| directives.include(start, file, 0))?;
+        for flag in arguments.chunk_by(|_, next| !next.starts_with("--")).map(|words| words.join(" ")) {
+            if let Some((key, value)) = flag.strip_prefix("--").and_then(|flag| flag.split_once(' ')) {
+                directives.add(
+                    start,
+                    key,
+                    Setting { origin: format!("--{key}"), value: value.to_owned() },
+                    0,
+                )?;
+            }
+        }
+        Ok(directives)
+    }
+
+    fn get(&self, key: &str) -> Option<&Setting> {
+        self.all.iter().rfind(|(name, _)| name == key).map(|(_, setting)| setting)
+    }
+
+    fn include(&mut self, start: &Start<'_>, file: &Path, depth: usize) -> Result<(), ExecError> {
+        if depth > MAX_DEPTH {
+            return Err(refuse(format!("{} includes itself", file.display()), "remove the include"));
+        }
+        self.includes_generated |= start.is_generated(file);
+        for line in start.read(file)?.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
+            let Some((key, value)) = line.split_once(char::is_whitespace) else { continue };
+            let value = value.trim();
+            let quoted = shlex::split(value).filter(|_| value.starts_with(['"', '\'']));
+            let value = quoted.map_or_else(|| value.to_owned(), |words| words.join(" "));
+            self.add(start, key, Setting::in_file(file, key, value), depth)?;
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, start: &Start<'_>, key: &str, setting: Setting, depth: usize) -> Result<(), ExecError> {
+        let key = key.to_lowercase().replace("slave", "replica").replace("primary", "master");
+        if key != "include" {
+            self.all.push((key, setting));
+            return Ok(());
+        }
+        // `dir` changes the working directory as soon as it is read.
+        let path = Path::new(self.get("dir").map_or("", |dir| &dir.value)).join(&setting.value);
+        let pattern = path.display().to_string();
+        let mut files = if pattern.contains(['*', '?', '[']) { matching(&pattern) } else { vec![path] };
+        if glob::Pattern::new(&pattern).is_ok_and(|pattern| pattern.matches_path(start.path)) {
+            files.push(start.path.to_owned());
+            files.sort();
+        }
+        files.iter().try_for_each(|file| self.include(start, file, depth + 1))
+    }
+}

@@ -1,0 +1,94 @@
+//! A server setting with its origin, and the errors that name it.
+
+use std::{
+    fmt, fs,
+    net::IpAddr,
+    path::{Component, Path, PathBuf},
+};
+
+use crate::cli::error::ExecError;
+
+/// A value from a flag, an environment variable or a configuration file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Setting {
+    /// The name as the user would search for it: `--name`, `ETCD_NAME` or `name in FILE`.
+    pub(super) origin: String,
+    pub(super) value: String,
+}
+
+impl Setting {
+    pub(super) fn in_file(file: &Path, key: &str, value: impl Into<String>) -> Self {
+        Self { origin: format!("`{key}` in {}", file.display()), value: value.into() }
+    }
+
+    /// False if a shell or a template has yet to expand the value, so that it cannot be checked.
+    pub(super) fn is_literal(&self) -> bool {
+        !["$", "`", "{{", "{%"].iter().any(|mark| self.value.contains(mark))
+    }
+
+    /// Refuses any value but `expected`.
+    pub(super) fn require(&self, expected: &str) -> Result<(), ExecError> {
+        if !self.is_literal() || self.value == expected {
+            return Ok(());
+        }
+        Err(refuse(format!("{self}, but the agent expects {expected:?}"), "remove the setting"))
+    }
+
+    /// Refuses any port but the one that the agent announces as `endpoint`.
+    pub(super) fn require_port(&self, endpoint: &str, port: &str) -> Result<(), ExecError> {
+        if !self.is_literal() || split_address(&self.value).1 == port {
+            return Ok(());
+        }
+        let fix = format!("remove the setting, or start the agent with --endpoint {endpoint}=:PORT");
+        Err(refuse(format!("{self}, but the agent announces port {port}"), &fix))
+    }
+
+    /// Refuses any secret but `expected`, without showing either.
+    pub(super) fn require_secret(&self, expected: &str) -> Result<(), ExecError> {
+        if self.value == expected {
+            return Ok(());
+        }
+        let cause = format!("{} differs from the agent's --server-secret-file", self.origin);
+        Err(refuse(cause, "remove the setting, or put the same value in that file"))
+    }
+
+    /// The refusal of a setting that chooses the cluster's members. The value may hold credentials and is not shown.
+    pub(super) fn overrides_membership(&self) -> ExecError {
+        refuse(format!("{} would override the membership that the agents decided", self.origin), "remove it")
+    }
+}
+
+impl fmt::Display for Setting {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{} is {:?}", self.origin, self.value)
+    }
+}
+
+/// A configuration error, which has exit code 64.
+pub(super) fn refuse(cause: impl fmt::Display, fix: &str) -> ExecError {
+    // The public variant holds a static string, and the process exits after printing it.
+    ExecError::Usage(format!("cannot start the server: {cause}; {fix}").leak())
+}
+
+/// The absolute path without links or `..`. It need not exist.
+pub(super) fn resolve(path: impl AsRef<Path>) -> PathBuf {
+    let mut resolved = std::env::current_dir().unwrap_or_default();
+    for part in path.as_ref().components() {
+        if part == Component::ParentDir {
+            resolved.pop();
+        } else {
+            resolved.push(part);
+            resolved = fs::canonicalize(&resolved).unwrap_or(resolved);
+        }
+    }
+    resolved
+}
+
+/// Splits `[HOST:]PORT`.
+pub(super) fn split_address(address: &str) -> (&str, &str) {
+    address.rsplit_once(':').unwrap_or(("", address))
+}
+
+pub(super) fn is_loopback(host: &str) -> bool {
+    host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}

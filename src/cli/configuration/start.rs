@@ -1,0 +1,91 @@
+//! The inputs and results of reconciling a server's own configuration with the decision.
+
+use std::path::{Path, PathBuf};
+
+use super::{
+    file::{self, Rendered},
+    launch::Launch,
+    setting::{Setting, refuse, resolve},
+};
+use crate::cli::{error::ExecError, template::Filler};
+
+/// The data directory whose state is reported to the agent.
+#[derive(Debug, Clone)]
+pub(super) struct Attested {
+    pub(super) dir: PathBuf,
+    /// True if a driver reads the data at fixed paths. Otherwise any file counts, also in a subdirectory.
+    pub(super) is_exact: bool,
+}
+
+impl Attested {
+    /// Refuses a data directory whose loss the agent would not notice.
+    pub(super) fn check(&self, setting: &Setting) -> Result<(), ExecError> {
+        let (used, attested) = (resolve(&setting.value), resolve(&self.dir));
+        if !setting.is_literal() || used == attested || !self.is_exact && used.starts_with(attested) {
+            return Ok(());
+        }
+        let cause = format!("{setting}, but the attested data directory is {}", self.dir.display());
+        Err(refuse(cause, "make --attest and that setting name the same directory"))
+    }
+}
+
+/// One built-in template being applied. Nothing is written until all templates have been accepted.
+pub(super) struct Start<'a> {
+    pub(super) launch: &'a mut Launch,
+    pub(super) filler: &'a Filler,
+    pub(super) attested: Option<&'a Attested>,
+    pub(super) has_data: bool,
+    /// The path of the generated file; empty for etcd, whose template gives flags.
+    pub(super) path: &'a Path,
+    /// The content of the generated file.
+    pub(super) text: String,
+    /// True if the server maintains the generated file by now, so that `text` was read from it and is not written back.
+    pub(super) is_kept: bool,
+    /// The other files to write.
+    pub(super) files: &'a mut Vec<Rendered>,
+    /// Messages for standard error.
+    pub(super) notes: &'a mut Vec<String>,
+}
+
+impl Start<'_> {
+    /// Evaluates a template expression.
+    pub(super) fn value(&self, expression: &str) -> Result<String, ExecError> {
+        Ok(self.filler.fill("the server's configuration", &format!("{{{{ {expression} }}}}"))?)
+    }
+
+    pub(super) fn check_data_dir(&self, setting: &Setting) -> Result<(), ExecError> {
+        let attested = self.attested.filter(|_| !self.launch.is_in_container());
+        attested.map_or(Ok(()), |attested| attested.check(setting))
+    }
+
+    pub(super) fn is_generated(&self, path: impl AsRef<Path>) -> bool {
+        resolve(path) == resolve(self.path)
+    }
+
+    /// Reads a file as it will be when the server starts.
+    pub(super) fn read(&self, path: &Path) -> Result<String, ExecError> {
+        if self.is_generated(path) { Ok(self.text.clone()) } else { file::read(path, self.files) }
+    }
+
+    /// Passes the generated file to the server after `flag`, unless the command already names it.
+    pub(super) fn pass_file(&mut self, flag: Option<&str>) -> Result<(), ExecError> {
+        if !self.launch.arguments().iter().any(|word| self.is_generated(word)) {
+            self.launch.require_forwarding(&self.path.file_name().unwrap_or_default().to_string_lossy())?;
+            flag.into_iter().for_each(|flag| self.launch.append(flag));
+            self.launch.append(self.path);
+        }
+        Ok(())
+    }
+
+    pub(super) fn note_replaced(&mut self, setting: &Setting) {
+        self.notes.push(format!("{} is superseded by the cluster settings", setting.origin));
+    }
+
+    /// Starts a server that rewrites its own file with the generated one instead of `file`.
+    pub(super) fn use_copy_of(&mut self, file: &str) -> Result<(), ExecError> {
+        let path = self.path.display();
+        self.notes
+            .push(format!("{file} is merged into {path} only until the server has data; then edit {path}"));
+        self.launch.redirect(file, self.path)
+    }
+}

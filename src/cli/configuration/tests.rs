@@ -1,0 +1,304 @@
+//! Tests of how each server's own configuration is merged with the decision, or refused.
+
+use std::{fs, os::unix::fs::PermissionsExt as _};
+
+use clap::FromArgMatches as _;
+use serde_json::json;
+
+use super::*;
+
+const CLUSTER: &str = "--name=a --initial-advertise-peer-urls=http://10.0.0.1:2380 \
+    --initial-cluster=a=http://10.0.0.1:2380,b=http://10.0.0.2:2380 --initial-cluster-token=c1 --initial-cluster-state=new";
+const QUORUM_PEER: &str = "java -cp zk.jar org.apache.zookeeper.server.quorum.QuorumPeerMain";
+
+#[test]
+fn etcd_gets_a_private_merged_file_in_every_spelling() {
+    let host = Host::new(Kind::Etcd);
+    let own = "name: x\nlisten-peer-urls: https://0.0.0.0:2380\nlisten-client-urls: http://[::1]:2379,https://[::]:2379\n";
+    for (command, expected) in [
+        ("etcd --config-file ~/own", "etcd --config-file "),
+        ("etcd -config-file=~/own", "etcd -config-file="),
+        ("ETCD_CONFIG_FILE=~/own etcd", "etcd --config-file="),
+        ("env ETCD_CONFIG_FILE=~/own etcd", "env ETCD_CONFIG_FILE=~/own etcd --config-file="),
+        (
+            "sudo -u etcd etcd --config-file x --config-file ~/own",
+            "sudo -u etcd etcd --config-file x --config-file ",
+        ),
+    ] {
+        assert_eq!(host.start(command, own), format!("{expected}~/data/.chronik-etcd.yml"));
+        assert_eq!(
+            host.read("data/.chronik-etcd.yml"),
+            "---\nname: \"a\"\nlisten-peer-urls: https://0.0.0.0:2380\nlisten-client-urls: http://[::1]:2379,https://[::]:2379\n\
+             initial-advertise-peer-urls: \"https://10.0.0.1:2380\"\n\
+             initial-cluster: \"a=https://10.0.0.1:2380,b=https://10.0.0.2:2380\"\ninitial-cluster-token: \"c1\"\n\
+             initial-cluster-state: \"new\"\ndata-dir: \"~/data\"\nadvertise-client-urls: \"https://10.0.0.1:2379\"\n"
+        );
+        assert_eq!(host.read("own"), own);
+    }
+    let mode = fs::metadata(host.dir.join("data/.chronik-etcd.yml")).unwrap().permissions().mode();
+    assert_eq!(mode & 0o777, 0o600);
+}
+
+#[test]
+fn etcd_gets_its_flags_through_wrappers() {
+    let host = Host::new(Kind::Etcd);
+    for (command, expected) in [
+        ("env ETCD_NAME=x ETCD_DATA_DIR=~/data/ etcd", "env ETCD_DATA_DIR=~/data/ etcd"),
+        ("sh -ec 'ulimit -n 9999; exec etcd \"$@\"'", "sh -ec ulimit -n 9999; exec etcd \"$@\" sh"),
+        ("docker run image etcd --data-dir /inside", "docker run image etcd --data-dir /inside"),
+        ("wrapper --initial-cluster x=http://x:1", "wrapper --initial-cluster x=http://x:1"),
+    ] {
+        assert_eq!(host.start(command, ""), format!("{expected} {CLUSTER}"));
+    }
+}
+
+#[test]
+fn etcd_directories_follow_its_precedence() {
+    let host = Host::new(Kind::Etcd);
+    for (command, data, wal) in [
+        ("etcd --data-dir /a -data-dir=/b --wal-dir /w", "/b", Some("/w")),
+        ("ETCD_DATA_DIR=/e ETCD_WAL_DIR=/w etcd", "/e", Some("/w")),
+        ("ETCD_WAL_DIR=/w etcd --data-dir /a --config-file ~/own", "/f", None),
+    ] {
+        let (configuration, words) = host.parse(command, "data-dir: /f");
+        assert_eq!(configuration.data_dir(&words).unwrap(), Some(data.into()));
+        let names = Kind::Etcd.facts().data.unwrap();
+        assert_eq!(configuration.log_dir(&words, names).unwrap(), wal.map(PathBuf::from));
+    }
+}
+
+#[test]
+fn etcd_contradictions_are_refused_by_name() {
+    let file = "etcd --config-file ~/own";
+    Host::new(Kind::Etcd).refuses(&[
+        (file, "data-dir: /other", "`data-dir` in ~/own is \"/other\""),
+        (file, "Force-New-Cluster: yes", "`force-new-cluster` in ~/own"),
+        (file, "discovery-srv: example.com", "`discovery-srv` in ~/own"),
+        (file, "initial-cluster: x=http://10.9.9.9:2380", "`initial-cluster` in ~/own"),
+        (file, "ETCD_NAME=x", "--config-file is \"~/own\", which is not valid YAML"),
+        ("ETCD_INITIAL_CLUSTER_STATE=existing etcd", "", "ETCD_INITIAL_CLUSTER_STATE"),
+        ("ETCD_DATA_DIR=~/data/default etcd", "", "ETCD_DATA_DIR"),
+        ("etcd --force-new-cluster --debug", "", "--force-new-cluster"),
+        ("sh -c 'etcd --data-dir ~/data'", "", "the shell script"),
+        ("~/own", "#!/bin/sh\nexec /usr/bin/etcd\n", "the shell script"),
+        ("sh ~/own", "exec etcd --config-file /etc/etcd.yml \"$@\"\n", "--config-file"),
+        ("docker run image etcd --config-file /etcd.yml", "", "--config-file"),
+    ]);
+}
+
+#[test]
+fn etcd_with_data_resumes_despite_its_original_bootstrap_settings() {
+    let mut host = Host::new(Kind::Etcd);
+    host.has_data = true;
+    host.start("etcd --config-file ~/own", "discovery-srv: example.com\ninitial-cluster: x=http://x:1\n");
+    let merged = host.read("data/.chronik-etcd.yml");
+    assert!(!merged.contains("discovery") && merged.contains("state: \"existing\""), "{merged}");
+    assert!(host.start("etcd --discovery-srv example.com", "").ends_with(" --discovery-srv="));
+    host.refuses(&[("ETCD_FORCE_NEW_CLUSTER=1 etcd", "", "ETCD_FORCE_NEW_CLUSTER")]);
+}
+
+#[test]
+fn nats_reads_both_files() {
+    let (host, file) = (Host::new(Kind::Nats), "nats-server -c ~/own");
+    assert_eq!(host.start("nats-server -js", ""), "nats-server -js --config ~/data/nats.conf");
+    assert_eq!(host.start(file, "include data/nats.conf\nD = '~/data'\njetstream: {store_dir: $D}"), file);
+    let own =
+        "# cluster {}\nhttp: 0.0.0.0:8222 // port: 1\nleafnodes { remotes [{url: \"a\\\"]\"}], port: 7422 }";
+    assert_eq!(host.start("nats-server --config=~/own", own), "nats-server --config=~/data/nats.conf.merged");
+    assert_eq!(
+        host.read("data/nats.conf.merged").replace("../", ""),
+        "include \"..~/data/nats.conf\"\ninclude \"..~/own\"\n"
+    );
+    host.refuses(&[
+        (file, "host: 127.0.0.1\nport: 4222", "`host` in ~/own"),
+        (file, "include data/nats.conf\njetstream { max_mem: 1G }", "`jetstream` in ~/own replaces"),
+        (file, "cluster { name: other, routes: [nats://x:1] }", "`cluster.name` in ~/own"),
+        (file, "{\"server_name\":\"x\"}", "`server_name` in ~/own"),
+        (file, "include own", "~/own is nested too deeply"),
+        ("nats-server -sd /other", "", "-sd"),
+        ("nats-server --routes nats://x:1", "", "--routes"),
+        ("nats-server -p 4333", "", "-p"),
+        ("sh -c nats-server", "", "the shell script"),
+    ]);
+}
+
+#[test]
+fn redis_starts_from_a_merged_file_that_it_then_owns() {
+    let (mut host, file) = (Host::new(Kind::Redis), "redis-server ~/own");
+    host.refuses(&[
+        (file, "dir /other", "`dir` in ~/own"),
+        (file, "SLAVEOF x 1", "`SLAVEOF` in ~/own"),
+        (file, "requirepass other", "`requirepass` in ~/own differs"),
+        (file, "include ~/data/redis.conf\ncluster-enabled yes", "`cluster-enabled` in ~/own"),
+        ("valkey-server ~/data/redis.conf --port 1", "", "--port"),
+        ("redis-server --daemonize no", "", "Redis would not read ~/data/redis.conf"),
+    ]);
+    assert_eq!(host.start(file, "include ~/data/*.conf"), file);
+    let own = "bind 10.0.0.1\ndir ./\nrequirepass \"007\"\nmaxmemory 1gb";
+    assert_eq!(host.start(file, own), "redis-server ~/data/redis.conf");
+    let merged = host.read("data/redis.conf");
+    assert!(
+        merged.contains(own) && merged.contains("appendonly yes") && !merged.contains("bind *"),
+        "{merged}"
+    );
+    host.has_data = true;
+    assert_eq!(host.start(file, "maxmemory 2gb"), "redis-server ~/data/redis.conf");
+    assert_eq!(host.read("data/redis.conf"), merged);
+    host.refuses(&[("redis-server ~/own --replicaof x 1", "", "--replicaof")]);
+}
+
+#[test]
+fn zookeeper_starts_from_a_merged_file() {
+    let (mut host, file) = (Host::new(Kind::ZooKeeper), "zkServer.sh start-foreground ~/own");
+    assert_eq!(host.start(QUORUM_PEER, ""), format!("{QUORUM_PEER} ~/data/zoo.cfg"));
+    let own = "tickTime : 500\nclientPort=2379\n4lw.commands.whitelist=ruok,\\\n  mntr";
+    assert_eq!(host.start(file, own), "zkServer.sh start-foreground ~/data/zoo.cfg");
+    let merged = host.read("data/zoo.cfg");
+    for part in ["\ntickTime=500\n", "whitelist=ruok,mntr,srvr,conf", "\nserver.2=10.0.0.2:"] {
+        assert!(merged.contains(part), "{part} is not in {merged}");
+    }
+    host.refuses(&[
+        (&format!("{QUORUM_PEER} ~/own"), "dataDir=/other", "`dataDir` in ~/own"),
+        ("zkServer.sh --config ~ start-foreground own", "server.1=x:1:2", "`server.1` in ~/own"),
+        (file, "reconfigEnabled=false", "`reconfigEnabled` in ~/own"),
+        (file, "clientPort=1", "`clientPort` in ~/own"),
+    ]);
+    host.has_data = true;
+    assert_eq!(host.start(file, "dataDir=~/data\nserver.1=x:1:2"), file);
+}
+
+#[test]
+fn rabbitmq_follows_its_environment_file_and_conf_d() {
+    let host = Host::new(Kind::RabbitMq);
+    let file = "RABBITMQ_CONF_ENV_FILE=~/own rabbitmq-server";
+    fs::write(
+        host.dir.join("main.conf"),
+        "listeners.tcp = none\ncluster_formation.peer_discovery_backend = dns",
+    )
+    .unwrap();
+    host.start(file, "NODENAME=overridden\nCONFIG_FILE=~/main # without the extension");
+    let merged = host.read("data/rabbitmq.conf");
+    assert!(
+        merged.starts_with("listeners.tcp = none\n# Cluster") && !merged.contains("tcp.default"),
+        "{merged}"
+    );
+    host.refuses(&[
+        (file, "export RABBITMQ_NODENAME='rabbit@x'", "`RABBITMQ_NODENAME` in ~/own"),
+        (file, "MNESIA_DIR=/other", "`MNESIA_DIR` in ~/own"),
+        (file, "RABBITMQ_CONFIG_FILE=~/main", "`RABBITMQ_CONFIG_FILE` in ~/own"),
+        (file, "CONFIG_FILES=~/*.conf", "`cluster_formation.peer_discovery_backend` in ~/main.conf"),
+        (
+            "ADVANCED_CONFIG_FILE=~/own rabbitmq-server",
+            "[{rabbit, [{cluster_nodes, {[], disc}}]}].",
+            "`cluster_nodes`",
+        ),
+        ("RABBITMQ_ERLANG_COOKIE=other rabbitmq-server", "", "RABBITMQ_ERLANG_COOKIE differs"),
+        ("sudo -u rabbitmq rabbitmq-server", "", "sudo"),
+    ]);
+    fs::create_dir_all(host.dir.join("data/rabbit@old/msg_stores")).unwrap();
+    host.refuses(&[(
+        file,
+        "",
+        "RABBITMQ_NODENAME is \"rabbit@10.0.0.1\", but the data in ~/data/rabbit@old",
+    )]);
+}
+
+#[test]
+fn chronik_starts_from_a_merged_file() {
+    let (host, file) = (Host::new(Kind::Chronik), "chronik-server start -c ~/own");
+    let own = "replication_factor = 1\n[bind]\nkafka = '10.0.0.1:9092'";
+    assert_eq!(host.start(file, own), "chronik-server start -c ~/data/cluster.toml");
+    let merged: serde_json::Value = toml::from_str(&host.read("data/cluster.toml")).unwrap();
+    assert_eq!(
+        merged["bind"],
+        json!({"kafka": "10.0.0.1:9092", "wal": "0.0.0.0:9291", "raft": "0.0.0.0:5001"})
+    );
+    assert_eq!((&merged["replication_factor"], &merged["peers"][1]["id"]), (&json!(1), &json!(2)));
+    host.refuses(&[
+        (file, "node_id = 7", "`node_id` in ~/own"),
+        ("CHRONIK_CONFIG=~/own chronik-server start", "data_dir = '/other'", "`data_dir` in ~/own"),
+        ("CHRONIK_NODE_ID=7 chronik-server start", "", "CHRONIK_NODE_ID"),
+        ("CHRONIK_ADMIN_API_KEY=other chronik-server start", "", "CHRONIK_ADMIN_API_KEY differs"),
+    ]);
+}
+
+/// The first of two founders. In commands, files and results, `~` stands for its directory, and `~/own` is the user's file.
+struct Host {
+    kind: Kind,
+    dir: PathBuf,
+    has_data: bool,
+}
+
+impl Host {
+    fn new(kind: Kind) -> Self {
+        let name = format!("chronik-exec-{}-{:?}", std::process::id(), std::thread::current().id());
+        let dir = setting::resolve(std::env::temp_dir()).join(name.replace(['(', ')'], ""));
+        fs::create_dir_all(dir.join("data")).unwrap();
+        Self { kind, dir, has_data: false }
+    }
+
+    fn parse(&self, command: &str, own: &str) -> (Configuration, Vec<OsString>) {
+        let expand = |text: &str| text.replace('~', self.dir.to_str().unwrap());
+        fs::write(self.dir.join("own"), expand(own)).unwrap();
+        let matches = Configuration::augment_args(clap::Command::new("exec")).get_matches_from(["exec"]);
+        let mut configuration = Configuration::from_arg_matches(&matches).unwrap();
+        let words = shlex::split(&expand(command)).unwrap();
+        configuration.env = words.iter().map_while(|word| pair(word).ok()).collect();
+        let words = words[configuration.env.len()..].iter().map(OsString::from).collect();
+        (configuration, words)
+    }
+
+    fn plan(&self, command: &str, own: &str) -> Result<Plan, ExecError> {
+        let (mut configuration, words) = self.parse(command, own);
+        let secrets = ["password", "cookie", "api_key"].map(|key| (key, "007".to_owned()));
+        configuration.complete(Some(self.kind), &self.dir.join("data"), secrets.to_vec());
+        configuration.attest(&words, &self.dir.join("data"), self.kind.facts().data.is_some())?;
+        let servers = [(1, "a"), (2, "b")].map(|(ordinal, name)| {
+            let endpoints = self.kind.facts().endpoints.iter().chain(Kind::Etcd.facts().endpoints);
+            let endpoints: serde_json::Value =
+                endpoints.map(|it| (it.names[0], format!("10.0.0.{ordinal}:{}", it.port))).collect();
+            json!({"ordinal": ordinal, "id": name, "name": name, "endpoints": endpoints, "cluster": "main",
+                "server": {"server_id": name}, "driver": {"user": "UABC"}})
+        });
+        let decision = json!({"decision": if self.has_data { "resume" } else { "bootstrap" }, "cluster_id": "c1",
+            "me": {"founder": true, "voter": true, "ordinal": 1}, "founders": servers, "voters": servers});
+        configuration.plan(
+            &Filler::new(decision, servers[0].clone(), configuration.set()),
+            &words,
+            self.has_data,
+        )
+    }
+
+    /// Writes the files and returns the final command line.
+    fn start(&self, command: &str, own: &str) -> String {
+        let plan = self.plan(command, own).unwrap_or_else(|error| panic!("{command}: {error}"));
+        plan.files.iter().for_each(|file| file.write().unwrap());
+        self.shorten(&plan.launch.words.join(OsStr::new(" ")).to_string_lossy())
+    }
+
+    /// Checks rows of a command, the user's file and the beginning of the cause.
+    fn refuses(&self, cases: &[(&str, &str, &str)]) {
+        for (command, own, cause) in cases {
+            let error = self.plan(command, own).err().map(|error| self.shorten(&error.to_string()));
+            let expected = format!("cannot start the server: {cause}");
+            assert!(
+                error.as_ref().is_some_and(|it| it.starts_with(&expected)),
+                "{command}, {own}: {error:?}"
+            );
+        }
+    }
+
+    fn read(&self, name: &str) -> String {
+        self.shorten(&fs::read_to_string(self.dir.join(name)).unwrap())
+    }
+
+    fn shorten(&self, text: &str) -> String {
+        text.replace(self.dir.to_str().unwrap(), "~")
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        fs::remove_dir_all(&self.dir).ok();
+    }
+}

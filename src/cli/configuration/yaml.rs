@@ -1,0 +1,157 @@
+//! etcd's configuration file, read and written without changing the meaning of any value.
+//!
+//! etcd reads YAML 1.1, in which `off` is a boolean and `010` is octal, and YAML 1.2 emitters add or drop quotes around such
+//! values. Scalars are therefore held as source text: verbatim if they were unquoted, and as JSON strings otherwise.
+
+use std::collections::BTreeMap;
+
+use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
+use serde_json::{Map, Value};
+
+/// Bounds the recursion; etcd's settings are three levels deep.
+const MAX_DEPTH: usize = 32;
+const NULLS: &[&str] = &["", "~", "null", "Null", "NULL"];
+
+/// The top-level settings. As in etcd, keys are case-insensitive and the last duplicate wins.
+#[derive(Debug)]
+pub(super) struct Document(Map<String, Value>);
+
+impl Document {
+    /// Parses the first document of `text`.
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        match node(&mut Parser::new_from_str(text), &mut BTreeMap::new(), 0)? {
+            None | Some(Value::Null) => Ok(Self(Map::new())),
+            Some(Value::Object(map)) => {
+                Ok(Self(map.into_iter().map(|(key, value)| (key.to_lowercase(), value)).collect()))
+            }
+            Some(_) => Err("expected `key: value` lines".to_owned()),
+        }
+    }
+
+    /// The value of a key, unless it is null or empty. A list is joined with commas.
+    pub(super) fn get(&self, key: &str) -> Option<String> {
+        let value = self.0.get(key)?;
+        // etcd 3.6 nests the discovery endpoints in `discovery-config`.
+        let value = value.get("endpoints").unwrap_or(value);
+        let items: Vec<String> = items(value).iter().filter_map(scalar).collect();
+        Some(items.join(",")).filter(|text| !text.is_empty())
+    }
+
+    /// Sets a key to a string, or to `true` if there is no value.
+    pub(super) fn set(&mut self, key: &str, value: Option<&str>) {
+        self.0.insert(key.to_owned(), value.map_or_else(|| "true".to_owned(), quote).into());
+    }
+
+    pub(super) fn remove(&mut self, key: &str) {
+        self.0.shift_remove(key);
+    }
+
+    pub(super) fn render(self) -> String {
+        format!("---{}\n", block(&Value::Object(self.0), "\n"))
+    }
+}
+
+/// Reads the next node; `None` at the end of a collection or of the input.
+fn node<'a>(
+    parser: &mut Parser<'a, StrInput<'a>>,
+    anchors: &mut BTreeMap<usize, Value>,
+    depth: usize,
+) -> Result<Option<Value>, String> {
+    if depth > MAX_DEPTH {
+        return Err("values are nested too deeply".to_owned());
+    }
+    let Some((event, _)) = parser.next().transpose().map_err(|error| error.to_string())? else {
+        return Ok(None);
+    };
+    let mut children =
+        || std::iter::from_fn(|| node(parser, anchors, depth + 1).transpose()).collect::<Result<Vec<_>, _>>();
+    let (anchor, value) = match event {
+        Event::Nothing | Event::StreamStart | Event::DocumentStart(..) => {
+            return node(parser, anchors, depth);
+        }
+        Event::StreamEnd | Event::DocumentEnd | Event::SequenceEnd | Event::MappingEnd => return Ok(None),
+        Event::Alias(anchor) => (anchor, anchors.get(&anchor).cloned().ok_or("an alias refers to itself")?),
+        Event::Scalar(text, style, anchor, tag) => {
+            let is_plain = tag.map_or(style == ScalarStyle::Plain, |tag| tag.suffix != "str");
+            let source = if is_plain && !text.contains('\n') { text.into_owned() } else { quote(&text) };
+            (anchor, if NULLS.contains(&source.as_str()) { Value::Null } else { source.into() })
+        }
+        Event::SequenceStart(anchor, ..) => (anchor, Value::Array(children()?)),
+        Event::MappingStart(anchor, ..) => (anchor, mapping(&children()?)),
+    };
+    anchors.insert(anchor, value.clone());
+    Ok(Some(value))
+}
+
+/// Builds a mapping from alternating keys and values, and expands merge keys.
+fn mapping(children: &[Value]) -> Value {
+    let mut map = Map::new();
+    for [key, value] in children.as_chunks().0 {
+        if key == "<<" {
+            map.extend(items(value).iter().rev().filter_map(Value::as_object).flat_map(Map::clone));
+        } else {
+            map.insert(scalar(key).unwrap_or_default(), value.clone());
+        }
+    }
+    Value::Object(map)
+}
+
+/// The text that follows `key:` or `-`. `newline` includes the indentation.
+fn block(value: &Value, newline: &str) -> String {
+    let entry = |head: &str, value| format!("{newline}{head}{}", block(value, &format!("{newline}  ")));
+    let head = |key: &str| {
+        let is_plain = !key.is_empty() && key.chars().all(|char| char.is_ascii_alphanumeric() || char == '-');
+        if is_plain { format!("{key}:") } else { quote(key) + ":" }
+    };
+    match value {
+        Value::String(source) => format!(" {source}"),
+        Value::Array(items) if !items.is_empty() => items.iter().map(|item| entry("-", item)).collect(),
+        Value::Object(map) if !map.is_empty() => {
+            map.iter().map(|(key, value)| entry(&head(key), value)).collect()
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
+            format!(" {value}")
+        }
+    }
+}
+
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+fn quote(text: &str) -> String {
+    Value::from(text).to_string()
+}
+
+fn scalar(value: &Value) -> Option<String> {
+    value.as_str().map(|source| serde_json::from_str(source).unwrap_or_else(|_| source.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_keep_their_yaml_1_1_meaning() {
+        let text =
+            "proxy: 'off'\ncount: 010\nclient: &tls {auto-tls: yes}\npeer:\n  <<: *tls\nName: a\nName: b\n";
+        assert_eq!(
+            Document::parse(text).unwrap().render(),
+            "---\nproxy: \"off\"\ncount: 010\nclient:\n  auto-tls: yes\npeer:\n  auto-tls: yes\nname: b\n"
+        );
+    }
+
+    #[test]
+    fn empty_values_are_unset() {
+        for text in ["", "# comment", "---\n", "wal-dir:", "wal-dir: ''", "{\"wal-dir\": null}"] {
+            assert_eq!(Document::parse(text).unwrap().get("wal-dir"), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn other_formats_are_rejected() {
+        for text in ["ETCD_NAME=a", "- a", "a: [", "a: &a [*a]", &"- ".repeat(10_000)] {
+            assert!(Document::parse(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! ZooKeeper's effective configuration: one properties file, named by the last argument of its main class or of `zkServer.sh`.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use super::{setting::Setting, start::Start};
+use crate::cli::error::ExecError;
+
+pub(super) const PROGRAMS: &[&str] = &["org.apache.zookeeper.server.quorum.QuorumPeerMain", "zkServer.sh"];
+const COMMANDS: &str = "4lw.commands.whitelist";
+
+/// Makes ZooKeeper read the generated file. The user's file is copied into it, because ZooKeeper rewrites its file.
+pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
+    let generated = properties(start.path, &start.text);
+    generated.get("dataDir").map_or(Ok(()), |dir| start.check_data_dir(dir))?;
+    let Some((word, file)) = named_file(start) else { return start.pass_file(None) };
+    if start.is_generated(&file) || word.contains('$') || start.launch.is_in_container() {
+        return Ok(());
+    }
+    let own = properties(&file, &start.read(&file)?);
+    own.get("dataDir").map_or(Ok(()), |dir| start.check_data_dir(dir))?;
+    let is_membership =
+        |key: &str| ["server.", "group.", "dynamicConfigFile"].iter().any(|it| key.starts_with(it));
+    if let Some((_, members)) = own.iter().find(|(key, _)| is_membership(key)) {
+        // With data, this is a member of a cluster that predates the agents.
+        return if start.has_data && !start.filler.recovers() {
+            Ok(())
+        } else {
+            Err(members.overrides_membership())
+        };
+    }
+    if !start.is_kept {
+        start.text = merge(start, generated, own)?;
+    }
+    start.use_copy_of(&word)
+}
+
+/// The argument that names a configuration file, and that file.
+fn named_file(start: &Start<'_>) -> Option<(String, PathBuf)> {
+    let arguments = start.launch.arguments();
+    let action =
+        arguments.iter().position(|word| ["start", "start-foreground", "restart"].contains(&&**word));
+    let word = arguments.get(action.map_or(0, |at| at + 1)).filter(|_| start.launch.names_server());
+    let word = word.filter(|word| !word.contains('>'))?.clone();
+    // zkServer.sh looks up a bare name in its configuration directory.
+    let dir = start.launch.flag(&["config"]).or_else(|| start.launch.variable("ZOOCFGDIR"));
+    let dir = dir.as_ref().map_or("/etc/zookeeper/conf", |dir| &dir.value);
+    let file = Path::new(if action.is_some() && !word.contains('/') { dir } else { "" }).join(&word);
+    Some((word, file))
+}
+
+fn merge(start: &Start<'_>, mut merged: Properties, own: Properties) -> Result<String, ExecError> {
+    for (key, mut setting) in own {
+        match (key.as_str(), merged.get(&key)) {
+            ("peerType", _) => return Err(setting.overrides_membership()),
+            ("clientPort", _) if !merged.contains_key("secureClientPort") => {
+                // The member's `server.N` line holds the port.
+                setting
+                    .require_port("client", &start.value("port(endpoint(node, 'client', 'zk-client'))")?)?;
+                continue;
+            }
+            ("standaloneEnabled" | "reconfigEnabled" | "dataLogDir", Some(ours)) => {
+                setting.require(&ours.value)?
+            }
+            ("DigestAuthenticationProvider.superDigest", Some(ours)) => {
+                setting.require_secret(&ours.value)?
+            }
+            (COMMANDS, Some(ours)) => setting.value = format!("{},{}", setting.value, ours.value),
+            _ => {}
+        }
+        merged.insert(key, setting);
+    }
+    Ok(merged.iter().map(|(key, setting)| format!("{key}={}\n", setting.value)).collect())
+}
+
+type Properties = BTreeMap<String, Setting>;
+
+/// Parses Java properties. Values keep their escapes, except the needless `\:` and `\=`.
+fn properties(file: &Path, text: &str) -> Properties {
+    let mut lines = text.lines().map(str::trim);
+    let mut properties = Properties::new();
+    while let Some(line) = lines.find(|line| !line.is_empty() && !line.starts_with(['#', '!'])) {
+        let mut line = line.to_owned();
+        while (line.len() - line.trim_end_matches('\\').len()) % 2 == 1 {
+            line.pop();
+            line.push_str(lines.next().unwrap_or_default());
+        }
+        let (key, rest) = line.split_at(line.find(['=', ':', ' ', '\t']).unwrap_or(line.len()));
+        let value = rest.trim_start().strip_prefix(['=', ':']).unwrap_or(rest).trim_start();
+        let parts: Vec<_> =
+            value.split("\\\\").map(|part| part.replace("\\:", ":").replace("\\=", "=")).collect();
+        properties.insert(key.to_owned(), Setting::in_file(file, key, parts.join("\\\\")));
+    }
+    properties
+}
