@@ -171,11 +171,11 @@ def test_zookeeper_merges_the_packaged_file(new_cluster):
     cluster = new_cluster("zookeeper", "system")
     script = "/usr/share/zookeeper/bin/zkServer.sh start-foreground zoo.cfg"
     hosts = add_hosts(cluster, f"chronik-agent exec --attest /var/lib/zookeeper -- {script}")
-    config = hosts[0].path("/etc/zookeeper/conf/zoo.cfg").read_text()
-    hosts[0].write("/etc/zookeeper/conf/zoo.cfg", config + "\ndataDir=/var/lib/other\n")
+    # Edited from inside the host: `Host.write` would follow Debian's absolute link out of it.
+    hosts[0].check("echo dataDir=/var/lib/other >> /etc/zookeeper/conf/zoo.cfg")
     assert_refused(hosts[0], "`dataDir` in /etc/zookeeper/conf/zoo.cfg")
     for host in hosts:
-        host.write("/etc/zookeeper/conf/zoo.cfg", config + "\ndataDir=/var/lib/zookeeper\nmaxClientCnxns=77\n")
+        host.check(r"printf 'dataDir=/var/lib/zookeeper\nmaxClientCnxns=77\n' >> /etc/zookeeper/conf/zoo.cfg")
     cluster.bootstrap()
     assert_one_cluster(cluster)
     assert "maxClientCnxns=77" in hosts[-1].check("exec 3<>/dev/tcp/127.0.0.1/2181; printf conf >&3; cat <&3")
