@@ -58,7 +58,7 @@ fn whatever_a_server_answers_wrongly_changes_nothing_and_is_said_with_a_remedy()
             "HTTP/1.1 307 Temporary Redirect\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\n\r\n",
             "redirects to \\\"http://127.0.0.1:1/\\\": say with --server",
         ),
-        (&ok("nonsense"), "gave no answer of this kind of server"),
+        (&ok("nonsense"), "gave no usable reply"),
         (&ok(&huge), "answered with more than 262144 bytes"),
         ("what", "invalid HTTP version"),
         ("", "connection closed before message completed"),
@@ -266,7 +266,7 @@ fn a_program_that_hangs_floods_or_fails_changes_nothing_and_leaves_nothing_runni
     write_hook(&hooks, "members", "yes >&2");
     troubles("answered with more than 4096 bytes");
     write_hook(&hooks, "members", "echo '{}'");
-    troubles("gave no answer of this kind of server (missing field `member`");
+    troubles("gave no usable reply (missing field `member`");
     // It hangs, and so does its child, whose number it leaves behind.
     write_hook(&hooks, "members", "sleep 1000 & echo $! >$(dirname $0)/child; wait");
     troubles("gave no answer within 3 s");
@@ -279,5 +279,5 @@ fn a_program_that_hangs_floods_or_fails_changes_nothing_and_leaves_nothing_runni
     });
     assert_eq!(agent.get(LOOK).json()["established"], false);
     fs::remove_file(hooks.join("members")).unwrap();
-    troubles("/members failed (No such file or directory");
+    troubles("/members gave no usable reply (No such file or directory");
 }

@@ -100,7 +100,7 @@ pub(super) async fn run(args: VotersArgs, output: &mut Output<'_>) -> Result<Out
 async fn carry_out(verb: &str, args: WishArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let (until, led_by) = (now() + args.timeout, now() + LED_WITHIN);
-    let mut wish = Wish { client: &client, verb, node: args.node };
+    let mut wish = Wish { client: &client, verb, node: args.node, planned: None };
     let mut said = String::new();
     // Set once the plan was said, and agreed to.
     let mut has_begun = false;
@@ -109,6 +109,7 @@ async fn carry_out(verb: &str, args: WishArgs, output: &mut Output<'_>) -> Resul
         let answer = match asked {
             Ok(answer) => answer,
             Err(error) if now() < until && may_pass(&error, has_begun, led_by) => {
+                wish.follow_if_removed().await;
                 tokio::time::sleep(EVERY).await;
                 continue;
             }
@@ -135,10 +136,11 @@ async fn carry_out(verb: &str, args: WishArgs, output: &mut Output<'_>) -> Resul
                     }
                     has_begun = true;
                 }
+                wish.planned = answer.newcomer;
                 match wish.say(Some(ticket)).await {
                     Ok(made) => {
                         progress(made.text.clone(), &mut said, output)?;
-                        wish.follow(made);
+                        wish.follow(made.newcomer);
                     }
                     Err(ClientError::Refused { status: 409, detail, .. }) => {
                         progress(format!("waiting: {detail}"), &mut said, output)?;
@@ -228,6 +230,8 @@ struct Wish<'a> {
     client: &'a Client,
     verb: &'a str,
     node: String,
+    /// The successor that the latest plan named.
+    planned: Option<String>,
 }
 
 impl Wish<'_> {
@@ -236,9 +240,21 @@ impl Wish<'_> {
         self.client.post(&format!("/v1/voters/{}", self.verb), &request).await
     }
 
+    /// Continues with the planned successor if the removal finished after its request had timed out.
+    async fn follow_if_removed(&mut self) {
+        let Ok(voters) = self.client.read_now::<Voters>("/v1/voters").await else { return };
+        let is_listed = voters.members.iter().any(|it| {
+            [&it.name, &it.member].contains(&&self.node)
+                || it.id.is_some_and(|id| id.to_string() == self.node)
+        });
+        if voters.leader.is_some() && !is_listed {
+            self.follow(self.planned.clone());
+        }
+    }
+
     /// Goes on with the newcomer, where a voter was removed for it.
-    fn follow(&mut self, made: WishAnswer) {
-        if let Some(newcomer) = made.newcomer.filter(|_| self.verb == "replace") {
+    fn follow(&mut self, newcomer: Option<String>) {
+        if let Some(newcomer) = newcomer.filter(|_| self.verb == "replace") {
             (self.verb, self.node) = ("add", newcomer);
         }
     }
@@ -293,7 +309,7 @@ pub(super) async fn remove_own(
     output: &mut Output<'_>,
 ) -> Result<bool, CliError> {
     let until = now() + timeout;
-    let wish = Wish { client, verb: "remove", node: myself.to_string() };
+    let wish = Wish { client, verb: "remove", node: myself.to_string(), planned: None };
     let mut said = String::new();
     loop {
         let why = match wish.say(None).await {

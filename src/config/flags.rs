@@ -158,7 +158,7 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "server-secret-file",
         takes: Takes::One("FILE"),
-        help: "One line that only the agent's user can read: the word by which that server knows its administrators",
+        help: "File containing the local server's admin credential. It must be private (mode 0600 or 0640)",
         default: None,
         set: |draft, given| given.some(&mut draft.server_tls.secret, value::file_name),
         show: |draft| texts(draft.server_tls.secret.iter().map(|path| path.display())),

@@ -237,7 +237,7 @@ impl Reporter {
         });
         let seen = Seen {
             answers: true,
-            version: answer.version.or(self.seen.version.take()),
+            version: answer.version.or_else(|| self.seen.version.clone()),
             group: Some(answer.identity.group),
             leader,
             voters: answer.members.iter().filter(|member| member.votes).count(),

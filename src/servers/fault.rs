@@ -42,20 +42,18 @@ pub enum Fault {
     #[error("answered with more than {0} bytes: say with --server where the server is asked")]
     TooLong(usize),
     /// The answer is not of this kind of server.
-    #[error(
-        "gave no answer of this kind of server ({0}): say with --server where it is asked, and which kind it is"
-    )]
+    #[error("gave no usable reply ({0}): fix that, or check the kind and address in --server")]
     NotUnderstood(String),
     /// Two parts of the answer speak of different servers.
     #[error(
         "answered for two servers, {0} and {1}: say with --server where one of them is asked, not a balancer"
     )]
     TwoServers(String, String),
-    /// A program of the user's own failed.
+    /// A hook reported that the server is down, or failed to make a change.
     #[error("failed ({0}): run it by hand, with the same on its standard input")]
     Program(String),
-    /// The file with what the server asks administrators for is of no use.
-    #[error("wants the word of --server-secret-file ({0})")]
+    /// The admin credential is missing, unreadable or rejected.
+    #[error("cannot authenticate the agent ({0}): check --server-secret-file")]
     Secret(String),
     /// The server does not prove who it is, or does not take the agent's certificate.
     #[error(

@@ -144,7 +144,7 @@ fn an_etcd_of_another_cluster_reports_nothing_and_is_told_so() {
     // While it starts it may break off an answer.
     wait_for_driver(&pairs[2], |driver| {
         let trouble = driver["troubles"][0].as_str().unwrap_or_default();
-        trouble.contains("is of its own cluster") && trouble.contains(&client)
+        trouble.contains("is in the wrong cluster") && trouble.contains(&client)
     });
     let answer = wait_for_report(&pairs[0], "resume", 3);
     assert_eq!(answer["reasons"], json!([]), "the others go on");

@@ -144,7 +144,7 @@ fn the_api_and_the_cli_work_before_1970_and_after_9999() {
         let wrapper = ["env", &preload, clock, "FAKETIME_DONT_FAKE_MONOTONIC=1"];
         let mut agent = Agent::launch_by(&wrapper, Dir::new(), &["--bootstrap-expect", "3"]);
         for path in ["/livez", "/metrics", "/v1/members", "/v1/bootstrap", "/v1/discovery"] {
-            assert_eq!(agent.get(path).status, 200, "{clock}: {path}");
+            assert_eq!(agent.get(path).status(), 200, "{clock}: {path}");
         }
         assert!(agent.get("/v1/self").json()["started"].as_str().unwrap().starts_with(shown));
         let cli = |args: &[&str]| {

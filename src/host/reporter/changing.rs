@@ -295,7 +295,9 @@ fn consult_agents(
         else {
             continue;
         };
-        match agent.founding.server_up {
+        // An agent reports an applied index only while its server responds, and sooner than gossip would.
+        let responds = accounts.get(&agent.id).and_then(|account| account.applied).map(|_| true);
+        match responds.or(agent.founding.server_up) {
             Some(true) if is_delegated || accounts.contains_key(&agent.id) => {
                 health.up.insert(member.member.clone());
             }
