@@ -197,6 +197,7 @@ impl ZooKeeper {
         let change = Reconfiguration {
             joining: joining.as_ref().map(ToString::to_string),
             leaving: leaving.map(|id| id.to_string()),
+            members: joining.as_ref().and_then(|joining| list.full_replacement(joining, leaving)),
             version,
         };
         let result = session::reconfigure(&self.port, self.password()?.as_deref(), &change).await;

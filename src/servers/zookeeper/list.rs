@@ -31,6 +31,8 @@ pub(super) struct List {
     client_port: Option<u16>,
     /// The local TLS client port, if there is one. It is assumed for all members, because their lines cannot name it.
     secure_client_port: Option<u16>,
+    /// True for a hierarchical quorum.
+    has_groups: bool,
 }
 
 /// One line of the list.
@@ -74,6 +76,17 @@ impl List {
         };
         // With port unification, the plain port also accepts TLS.
         Some((host, self.secure_client_port.filter(|_| is_secure).or(port)?))
+    }
+
+    /// The whole configuration after a change, if `joining` has no plain client port: an incremental `reconfig` rejects such a line.
+    /// A hierarchical quorum is never replaced, because that would drop its groups.
+    pub(super) fn full_replacement(&self, joining: &Server, leaving: Option<u16>) -> Option<String> {
+        if joining.clients.is_some() || self.has_groups {
+            return None;
+        }
+        let kept = self.servers.iter().filter(|server| server.id != joining.id && Some(server.id) != leaving);
+        let lines: Vec<String> = kept.chain([joining]).map(ToString::to_string).collect();
+        Some(lines.join(","))
     }
 
     /// The line of a server that is to come, from what its agent announces. Where it listens for clients is told as of the member
@@ -157,6 +170,7 @@ impl FromStr for List {
             me,
             version: version.map_err(|_| none("version"))?,
             servers: servers.collect::<Result<_, _>>()?,
+            has_groups: answer.lines().any(|line| line.starts_with("group.")),
             // A disabled port is reported as -1.
             client_port: value("clientPort").and_then(|port| port.parse().ok()),
             secure_client_port: value("secureClientPort").and_then(|port| port.parse().ok()),
@@ -245,6 +259,18 @@ mod tests {
         let answer = ANSWER.replace("Port=-1", "Port=2281").replace("0.0.0.0", "127.0.0.1");
         assert_eq!(client_addresses(&answer, true), ["10.0.0.1:2281", "zk-2:2281", "[::1]:2281"]);
         assert_eq!(client_addresses(&answer, false), ["10.0.0.1:2181", "zk-2:2181", "[::1]:2182"]);
+    }
+
+    #[test]
+    fn a_line_without_a_client_port_needs_the_whole_configuration() {
+        let list: List = ANSWER.parse().unwrap();
+        let promoted = Server { votes: true, ..list.servers[1].clone() };
+        let expected =
+            "server.1=10.0.0.1:2888:3888:participant;0.0.0.0:2181,server.2=zk-2:2888:3888:participant";
+        assert_eq!(list.full_replacement(&promoted, Some(3)).unwrap(), expected);
+        assert_eq!(list.full_replacement(&list.servers[0], None), None);
+        let hierarchical: List = format!("{ANSWER}\ngroup.1=1:3").parse().unwrap();
+        assert_eq!(hierarchical.full_replacement(&promoted, None), None);
     }
 
     fn client_addresses(answer: &str, is_secure: bool) -> Vec<String> {

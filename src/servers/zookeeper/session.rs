@@ -23,6 +23,8 @@ pub(super) struct Reconfiguration {
     pub(super) joining: Option<String>,
     /// Ids of members that go.
     pub(super) leaving: Option<String>,
+    /// All lines of the new configuration. If set, ZooKeeper ignores `joining` and `leaving`.
+    pub(super) members: Option<String>,
     /// Version that the list must still have.
     pub(super) version: u64,
 }
@@ -46,9 +48,10 @@ async fn make(port: &Port, password: Option<&str>, change: &Reconfiguration) -> 
         let frame = Frame::default().int(XID_AUTHENTICATE).int(OP_AUTHENTICATE);
         accepted(&exchange(&mut stream, frame.int(0).text(Some("digest")).bytes(login.as_bytes())).await?)?;
     }
-    let Reconfiguration { joining, leaving, version } = change;
+    let Reconfiguration { joining, leaving, members, version } = change;
     let frame = Frame::default().int(1).int(OP_RECONFIGURE);
-    let frame = frame.text(joining.as_deref()).text(leaving.as_deref()).text(None).long(*version);
+    let frame =
+        frame.text(joining.as_deref()).text(leaving.as_deref()).text(members.as_deref()).long(*version);
     let answer = exchange(&mut stream, frame).await?;
     // The server forgets the session in any case.
     exchange(&mut stream, Frame::default().int(2).int(OP_CLOSE)).await.ok();
