@@ -51,6 +51,8 @@ struct Leadership {
 
 impl Agreement {
     pub(super) fn handle_local(&mut self, view: View) {
+        // The first reply precedes the first probe, so there is nothing to compare it with yet.
+        let is_first = self.local.voters.is_empty();
         if view.voters != self.local.voters {
             self.peers.clear();
             self.previous.clear();
@@ -61,7 +63,7 @@ impl Agreement {
         self.local = view;
         if !self.local.is_leader {
             self.leadership = None;
-        } else if self.is_in_majority() {
+        } else if !is_first && self.is_in_majority() {
             self.leadership.get_or_insert_default();
         }
     }
@@ -106,7 +108,7 @@ impl Agreement {
     /// Returns the lasting problems, each with its fix.
     pub(super) fn troubles(&self) -> Vec<String> {
         let View { node_id, voters, .. } = &self.local;
-        if self.is_disputed_leader() {
+        if self.is_disputed_leader() && !self.is_in_majority() {
             return vec![format!(
                 "node {node_id} was elected with voters {voters:?}, which a majority of the running members does not confirm, \
                  so it may have missed a membership change; restart Chronik on node {node_id}"
@@ -201,6 +203,16 @@ mod tests {
     }
 
     #[test]
+    fn leader_is_not_trusted_before_the_first_probe() {
+        let mut agreement = Agreement::default();
+        agreement.handle_local(view(1, true, THREE));
+        assert_eq!((agreement.is_disputed_leader(), agreement.troubles()), (true, vec![]));
+        agreement.handle_peers([up(2, false, THREE)].into());
+        agreement.handle_local(view(1, true, THREE));
+        assert!(!agreement.is_disputed_leader());
+    }
+
+    #[test]
     fn leader_that_applied_a_change_stays_trusted() {
         let mut agreement = node_1(true, THREE);
         agreement.handle_local(view(1, true, &[1, 2]));
@@ -256,6 +268,7 @@ mod tests {
 
     fn node_1(is_leader: bool, voters: &[u16]) -> Agreement {
         let mut agreement = Agreement::default();
+        agreement.handle_local(view(1, false, voters));
         agreement.handle_local(view(1, is_leader, voters));
         agreement
     }
