@@ -5,7 +5,11 @@
 //! (`proposer`), the reasons against one (`readiness`), the words of the server and of the operator (`server`,
 //! `operator`), and the decision that follows from what is on disk (`decision`).
 
-use std::{collections::BTreeMap, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    time::Instant,
+};
 
 use rand::rngs::StdRng;
 
@@ -30,6 +34,7 @@ mod digest;
 mod doubt;
 mod forgetting;
 mod founding;
+mod holding;
 mod knowledge;
 mod known;
 mod listing;
@@ -47,6 +52,7 @@ mod reading;
 mod reason;
 mod record;
 mod report;
+mod rollback;
 mod server;
 mod server_id;
 mod sightings;
@@ -70,6 +76,7 @@ use decision::Outcome;
 use look::Look;
 use outbox::Outbox;
 use pace::Pace;
+use rollback::RollbackGuard;
 use situation::Situation;
 
 use crate::{
@@ -126,6 +133,9 @@ pub struct Bootstrap {
     pace: Pace,
     outbox: Outbox,
     look: Look,
+    guard: RollbackGuard,
+    /// Seeds that were unanswered at some time while no cluster was known.
+    once_silent: BTreeSet<SocketAddr>,
     /// Reasons against a founding while no cluster is known.
     waiting: Vec<Reason>,
     outcome: Outcome,
@@ -141,6 +151,8 @@ impl Bootstrap {
             pace: Pace::new(me, situation.config().timing, rng),
             outbox: Outbox::new(situation.config().cluster_name.clone(), record.clone()),
             outcome: Outcome::decide(&record, &situation, &[]),
+            guard: RollbackGuard::new(&record),
+            once_silent: BTreeSet::new(),
             agreement: Agreement::new(record),
             look: Look::default(),
             waiting: Vec::new(),
@@ -223,20 +235,6 @@ impl Bootstrap {
     /// out. Keep it, try again, and hand it to [`Self::saved`] in the end.
     pub fn save_failed(&mut self, why: String, now: Instant) {
         self.situation.set_unsaved(why);
-        self.finish_input(now);
-    }
-
-    /// Takes in the server's word about itself. A server with data of a named cluster brings that cluster with it, where no other
-    /// is known.
-    pub fn server_attests(&mut self, report: ServerReport, now: Instant) {
-        // A report for once is that of somebody who is about to start the server: until then it waits.
-        if report.once && !report.has_state {
-            self.situation.note_wait(now);
-        }
-        if report.has_state {
-            self.situation.end_wait();
-        }
-        self.situation.set_server(report);
         self.finish_input(now);
     }
 

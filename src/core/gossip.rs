@@ -1,5 +1,4 @@
-//! The gossip machine: the SWIM engine and everything around it that makes a membership out of it. Pure: it is told
-//! the time and the dice, takes bytes in and gives bytes out.
+//! The gossip state machine: cluster membership on top of the SWIM engine. Sans-IO: the clock and the RNG are injected.
 
 mod action;
 mod challenge;
@@ -35,6 +34,7 @@ mod partition;
 mod parts;
 mod peer;
 mod record;
+mod retry;
 mod roster;
 mod rumours;
 mod settings;

@@ -137,6 +137,34 @@ impl Wire {
         (packet, Some(id))
     }
 
+    /// Wraps a query for the peer's cluster name, which any holder of `key` can decrypt. Returns its id too.
+    pub(crate) fn seal_name_query(&mut self, key: KeyId) -> (Bytes, Option<PacketId>) {
+        let Some(sealer) = &mut self.sealer else { return (seal(&self.cluster, Kind::Refusal, &[]), None) };
+        let Sealed { packet, id } = sealer.seal(&self.cluster, Some(key), Kind::Refusal, &[], None);
+        (packet, Some(id))
+    }
+
+    /// Wraps this cluster's name as the response to a query.
+    pub(crate) fn seal_name(&mut self, query: Origin) -> Bytes {
+        let name = self.cluster.clone();
+        self.seal_reply(Kind::Refusal, name.as_str().as_bytes(), Some(query))
+    }
+
+    /// Unwraps the response to `request`. A response with another cluster's name is [`WireError::OtherCluster`].
+    pub(crate) fn open_reply<'a>(
+        &self,
+        frame: &'a mut [u8],
+        request: Option<PacketId>,
+    ) -> Result<Opened<'a>, WireError> {
+        let opened = self.open_whole(frame, request)?;
+        if opened.kind != Kind::Refusal {
+            return Ok(opened);
+        }
+        let name = str::from_utf8(&opened.payload).ok().and_then(|name| name.parse::<ClusterName>().ok());
+        let other = name.filter(|name| *name != self.cluster);
+        Err(other.map_or(WireError::Foreign, |name| WireError::OtherCluster(name.into())))
+    }
+
     /// Unwraps a datagram.
     pub(crate) fn open<'a>(&self, packet: &'a [u8]) -> Result<Opened<'a>, WireError> {
         if self.sealer.is_none() {

@@ -76,7 +76,9 @@ impl Held {
             Self::VoterDown(voter) => Reason::VoterDown { voter },
             Self::EnoughVoters(voters, most) => Reason::EnoughVoters { voters, most },
             Self::Removed => Reason::RemovedVoter { cluster_id },
-            Self::Other(why, remedy) => Reason::NotAdmitted { why, remedy },
+            Self::Other(why, remedy) => {
+                Reason::NotAdmitted { why: format!("the server is not among the members yet: {why}"), remedy }
+            }
         }
     }
 }

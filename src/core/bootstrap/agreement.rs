@@ -4,7 +4,7 @@
 //! A change of the record takes effect here at once, and outside only after it is saved: the caller holds back every
 //! message until then (see [`super::outbox`]).
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::SocketAddr};
 
 use super::{
     acceptor::Participation,
@@ -70,6 +70,15 @@ impl Agreement {
     /// The servers that one which refused the last ballot counts, if it refused it for their number.
     pub(super) fn refused(&self) -> Option<&Counted> {
         self.refused.as_ref()
+    }
+
+    /// Drops the last refusal if it rests on addresses among `seeds` that this server no longer counts.
+    pub(super) fn review_refusal(&mut self, seeds: &BTreeSet<SocketAddr>, part: &Participation<'_>) {
+        self.refused.take_if(|refused| {
+            refused.silent.retain(|addr| !seeds.contains(addr) || part.counted.silent.contains(addr));
+            refused.add(part.counted);
+            part.most.is_some_and(|most| refused.len() <= most)
+        });
     }
 
     /// Takes in a message, and answers it if it asks for an answer.
@@ -142,8 +151,7 @@ impl Agreement {
 
     /// True if another node says that it knows what is news here, or a later word of this node itself.
     pub(super) fn would_learn(&self, theirs: &Knowledge, name: &ClusterName, words: Words) -> bool {
-        let own = self.record.knowledge.last_number(self.me());
-        let is_later = theirs.last_number(self.me()) > own;
+        let is_later = theirs.reports.get(&self.me()).is_some_and(|mine| self.record.has_lost(mine));
         let is_missed = self.record.missed(theirs, name).is_some();
         is_later || is_missed || self.record.knowledge.clone().merge(theirs, name, self.me(), words)
     }
@@ -158,15 +166,14 @@ impl Agreement {
         }
         // Others remember a later word of this node than it does itself: its record went back in time.
         if let Some(mine) = theirs.reports.get(&me).filter(|report| report.is_sound())
-            && self.record.own_report().is_none_or(|own| own.number < mine.number)
+            && self.record.has_lost(mine)
         {
             let mut content = self.record.own_report().cloned().unwrap_or_default();
             // A founder's acceptance is for ever.
             let accepted = mine.consents.iter().filter(|(_, consent)| **consent == Consent::Accepted);
             content.consents.extend(accepted.map(|(id, consent)| (*id, consent.clone())));
-            if let Some((held, starts)) = mine.holds.as_ref().and_then(|held| Some((held, held.starts?))) {
-                let (server_id, id) = (held.server_id.clone(), held.cluster_id);
-                self.record.notes_mut(id).note_start(&server_id, starts, false);
+            if let Some(remembered) = &mine.holds {
+                content.holds = Some(self.record.restore_progress(remembered));
             }
             let report = Report { number: mine.number + 1, ..content };
             let report = Signed::new(&self.record.key, name, report);

@@ -1,15 +1,20 @@
 //! The cluster of which the server beside this agent is, whatever else stands.
 
+use std::collections::BTreeSet;
+
 use super::{
     cluster::Cluster,
+    config::Admission,
     decision::Facts,
     founding::{ClusterId, Founding},
     known::Standing,
     notes::Notes,
     offer,
     record::FoundingRecord,
+    rollback,
     situation::Situation,
 };
+use crate::node::NodeId;
 
 /// The cluster that is meant at this node, if that is not left open by what stands.
 pub(super) fn meant(
@@ -18,6 +23,22 @@ pub(super) fn meant(
     standing: &Standing<'_>,
 ) -> Option<ClusterId> {
     Facts { saved, situation, standing }.meant()
+}
+
+/// True if an override posted on this join-only agent names only join-only servers, although another server is alive that
+/// may bootstrap or is a voter. It would create a second cluster next to that server's.
+pub(super) fn bypasses_founders(
+    founders: &BTreeSet<NodeId>,
+    situation: &Situation,
+    cluster: Option<&Cluster>,
+) -> bool {
+    let is_eligible = |id: &NodeId| {
+        let may_bootstrap = *id != situation.founder().id && situation.counted().ids.contains_key(id);
+        may_bootstrap || cluster.is_some_and(|cluster| cluster.has_voter(*id))
+    };
+    situation.config().admission != Admission::Found
+        && !founders.iter().any(is_eligible)
+        && situation.alive_servers().any(|node| is_eligible(&node.founder.id))
 }
 
 impl Facts<'_> {
@@ -29,7 +50,34 @@ impl Facts<'_> {
             return clusters.contains_key(&pinned).then_some(pinned);
         }
         let only = || (clusters.len() == 1).then(|| clusters.keys().next().copied()).flatten();
-        self.own().or_else(only)
+        self.own().or_else(only).or_else(|| self.unchallenged())
+    }
+
+    /// The cluster of which this node is a founder, if its only rivals are overrides by live join-only members whose servers
+    /// have not started. Older agents accept such overrides.
+    fn unchallenged(&self) -> Option<ClusterId> {
+        let Self { saved, situation, standing } = self;
+        let only_joins = |id| situation.is_in_view(id) && !situation.counted().ids.contains_key(&id);
+        let is_bypass = |founding: &Founding| founding.operator().is_some() && founding.ids().all(only_joins);
+        let mut rest =
+            standing.clusters.values().filter(|it| !(it.by.is_empty() && it.founding.is_some_and(is_bypass)));
+        let founding = rest.next()?.founding?;
+        (rest.next().is_none() && founding.founder(saved.node_id()).is_some()).then(|| founding.id())
+    }
+
+    /// True if the local server has data and nothing links that data to this cluster. Joining could discard the data or
+    /// merge two clusters.
+    pub(super) fn holds_unidentified_data(&self, cluster: &Cluster) -> bool {
+        let Self { saved, situation, standing } = self;
+        let Some(server) = situation.server().filter(|it| it.has_state && it.cluster_id.is_none()) else {
+            return false;
+        };
+        let has_joined = saved.notes_of(cluster.id).is_some_and(Notes::is_own)
+            || situation.admittance(cluster.id).is_some_and(|word| word.is_listed);
+        // An agent that has lost its own state recognises a member by its server id or its endpoints.
+        let is_local = |voter| rollback::agent_of(voter, cluster, situation) == Some(saved.node_id());
+        let holders = standing.holders(cluster.id, &|id| situation.is_alive(id));
+        !(has_joined || holders.contains_key(&server.server_id) || cluster.voters.iter().any(is_local))
     }
 
     /// The proven cluster of which the server beside this agent is: this node has accepted an operator's founding of it; or the server

@@ -17,8 +17,11 @@
 mod guard;
 mod instances;
 mod model;
+mod node;
 mod numbering;
+mod outsiders;
 mod overrides;
+mod rollback;
 mod rules;
 mod verdict;
 mod words;

@@ -12,6 +12,7 @@ use super::{
     decision::Outcome,
     difference::Difference,
     founding::ClusterId,
+    holding,
     knowledge::{Knowledge, Words},
     look::Questions,
     message::{Answer, Body, Looked},
@@ -21,7 +22,7 @@ use super::{
     proposer::Proposer,
     readiness::Readiness,
     reason::Reason,
-    report::{GroupReport, Holding, ListIndex},
+    report::{GroupReport, ListIndex},
     server::{EstablishedReport, ReportRefused, ServerReport, VoterRef},
     situation::Looking,
     speaker::Speaker,
@@ -45,6 +46,9 @@ impl Bootstrap {
         if self.situation.fault().is_some() {
             return Err(OverrideRefused::Fault);
         }
+        if belonging::bypasses_founders(founders, &self.situation, self.outcome.cluster.as_ref()) {
+            return Err(OverrideRefused::Nobody);
+        }
         let certificate = operator::overriding(
             self.agreement.record(),
             founders,
@@ -62,6 +66,20 @@ impl Bootstrap {
         self.tell_all();
         self.finish_input(now);
         Ok(id)
+    }
+
+    /// Handles the local server's report. If no cluster is known, data of a named cluster introduces that cluster.
+    pub fn server_attests(&mut self, report: ServerReport, now: Instant) {
+        // A one-off report comes from a launcher that is waiting to start the server.
+        if report.once && !report.has_state {
+            self.situation.note_wait(now);
+        }
+        if report.has_state {
+            self.situation.end_wait();
+        }
+        let report = holding::attribute(report, &self.situation, &self.outcome.decision);
+        self.situation.set_server(report);
+        self.finish_input(now);
     }
 
     /// Takes back what the server here has reported about its group.
@@ -84,9 +102,11 @@ impl Bootstrap {
     /// said something first has told it to all: others tell it on only to those who still do not know it after a while.
     pub(super) fn take_answer(&mut self, from: NodeId, answer: &Answer, now: Instant) {
         let Config { cluster_name, words, .. } = self.situation.config();
-        if self.pace.take_answer(from, answer.number)
-            && self.agreement.learn(&answer.knowledge, cluster_name, *words)
-        {
+        if !self.pace.take_answer(from, answer.number) {
+            return;
+        }
+        self.guard.note_answer(from);
+        if self.agreement.learn(&answer.knowledge, cluster_name, *words) {
             self.pace.note_told(&self.situation.others(), now);
         }
     }
@@ -141,6 +161,7 @@ impl Bootstrap {
         if record.notes_of(reported).is_some_and(Notes::is_own) {
             self.note_begun(reported, false);
         }
+        self.guard.waive(reported);
         self.agreement.report(|own| own.group = Some(group));
         self.tell_all();
         Ok(())
@@ -196,11 +217,12 @@ impl Bootstrap {
         self.waiting = if knows_cluster {
             Vec::new()
         } else {
+            self.review_refusal();
             let readiness = Readiness::assess(&self.situation, &self.agreement, now);
             let Self { situation, agreement, pace, outbox, .. } = self;
             Proposer { situation, agreement, pace, outbox, now }.drive(readiness)
         };
-        self.note_server();
+        self.note_server(now);
         let until = self.situation.end_admittance(now);
         self.pace.wake_at(until);
         self.drive_look(now);
@@ -227,64 +249,27 @@ impl Bootstrap {
         back.into_iter().for_each(|id| self.agreement.remember(id));
     }
 
-    /// Notes what the server's word and the list of voters say about the server beside this agent.
-    fn note_server(&mut self) {
+    /// Advances the rollback guard, then records the local server's report.
+    fn note_server(&mut self, now: Instant) {
         let record = self.agreement.record();
-        let (standing, is_alive) = (record.standing(), |id| self.situation.is_alive(id));
+        let standing = record.standing();
         let meant = belonging::meant(record, &self.situation, &standing);
-        let cluster = meant.and_then(|id| standing.cluster(id, &is_alive));
-        // Data of another cluster than the one that is meant here is none of that.
-        let is_blank = self.situation.server().is_some_and(|server| !server.has_state);
-        let is_of = |notes: &Notes| notes.is_own() && meant.is_some_and(|meant| meant != notes.cluster_id);
-        if !is_blank && record.notes.as_ref().is_some_and(is_of) {
-            return;
+        let cluster = meant.and_then(|id| standing.cluster(id, &|id| self.situation.is_alive(id)));
+        let to_ask = self.guard.advance(cluster.as_ref(), record, &self.situation, now);
+        let is_guarded =
+            cluster.as_ref().is_some_and(|it| self.guard.is_waiting(it, record, &self.situation));
+        self.pace.wake_at(self.guard.retry_at());
+        to_ask.into_iter().for_each(|id| self.ask(id));
+        if holding::note(&mut self.agreement, &mut self.situation, cluster.as_ref(), is_guarded) {
+            self.tell_all();
         }
-        let me = record.node_id();
-        let named = cluster.as_ref().filter(|cluster| cluster.has_voter(me));
-        let is_here = |id: &ClusterId| {
-            named.is_some_and(|it| it.id == *id) || record.notes_of(*id).is_some_and(Notes::is_own)
-        };
-        let Some(server) = self.situation.server().cloned() else {
-            return self.agreement.note_named(named);
-        };
-        let of = server.cluster_id.or(meant.filter(is_here)).filter(|_| server.has_state);
-        let held = match (of, meant) {
-            (Some(of), Some(meant)) => (of == meant).then_some(of),
-            (Some(of), None) => {
-                (standing.clusters.is_empty() || standing.clusters.contains_key(&of)).then_some(of)
-            }
-            (None, _) => None,
-        };
-        let is_open = meant.is_none() && server.has_state && of.is_none();
-        self.agreement.note_named(named);
-        if named.is_some() && server.has_state {
-            // The word that let it in says nothing of a later place.
-            self.situation.spend_admittance();
-        }
-        if let Some(id) = held.filter(|_| meant.is_some()) {
-            let mine = cluster.iter().flat_map(|cluster| &cluster.voters).find(|voter| voter.id == Some(me));
-            let number = mine.and_then(|voter| voter.ordinal);
-            self.agreement.note(id, |notes| notes.note_begun(number, false));
-        }
-        if let (Some(id), Some(starts)) = (held, server.starts) {
-            let is_old = self.agreement.record().last_start(&server.server_id, id) > Some(starts);
-            if is_old && self.situation.recovers() != Some(id) {
-                return; // Data from a backup is no news, unless an operator has said to go on with it.
-            }
-            self.agreement.note(id, |notes| notes.note_start(&server.server_id, starts, is_old));
-        }
-        if !is_open && self.situation.fault().is_none() {
-            let holds = held.map(|cluster_id| Holding {
-                server_id: server.server_id,
-                cluster_id,
-                starts: server.starts,
-            });
-            let before = self.agreement.record().own_report().and_then(|own| own.holds.clone());
-            if before != holds {
-                self.agreement.report(|own| own.holds = holds);
-                self.tell_all();
-            }
-        }
+    }
+
+    /// Removes from the last refused ballot the seeds that no longer count here, such as agents of another cluster. The next
+    /// ballot asks the acceptors again, and they refuse it if they still count too many.
+    fn review_refusal(&mut self) {
+        self.once_silent.extend(self.situation.sightings().unanswered_seeds.keys());
+        self.agreement.review_refusal(&self.once_silent, &self.situation.participation());
     }
 
     /// Looks at the other founders' servers while this one is blank again, and the group does not exist.
@@ -348,6 +333,7 @@ impl Bootstrap {
     /// cluster that is only claimed bears no witness to it until it has attested data: blank servers that were told to join by a
     /// report that was wrong would otherwise keep it standing for each other.
     pub(super) fn note_begun(&mut self, cluster_id: ClusterId, joins_claim: bool) {
+        self.guard.waive(cluster_id);
         let number = self.outcome.decision.group().and_then(|group| group.me.ordinal);
         self.agreement.note(cluster_id, |notes| notes.note_begun(number, self.situation.is_newcomer()));
         self.situation.end_wait();
@@ -360,6 +346,10 @@ impl Bootstrap {
         let unsaved = self.situation.fault().cloned().unwrap_or(Reason::Saving);
         let waiting = if self.waiting.is_empty() { &[unsaved][..] } else { &self.waiting };
         self.outcome = Outcome::decide(self.outbox.record(), &self.situation, waiting);
+        if self.is_durable() {
+            self.guard.note_durable();
+        }
+        self.guard.restrict(&mut self.outcome, self.outbox.record(), &self.situation);
     }
 
     /// Keeps an operator's word, and tells it to all.

@@ -236,6 +236,8 @@ impl Facts<'_> {
                 Decision::Join(group)
             } else if let Some(reason) = self.not_admitted(cluster.id, is_held_back) {
                 Decision::Wait { reasons: vec![reason] }
+            } else if self.holds_unidentified_data(cluster) {
+                Decision::Wait { reasons: vec![Reason::ServerHoldsData] }
             } else {
                 Decision::Join(group)
             };

@@ -105,6 +105,7 @@ impl Message {
 fn news(told: &Raw<'_>, record: &FoundingRecord, most: usize) -> Result<Knowledge, Error> {
     let known = &record.knowledge;
     let (mut news, mut left) = (Knowledge::default(), most);
+    let mut reserved = usize::from(most == ASKED);
     let mut lists = Decoder::new(told.0);
     for part in lists.map_iter()? {
         let (kind, Raw(list)): (u32, _) = part?;
@@ -123,8 +124,14 @@ fn news(told: &Raw<'_>, record: &FoundingRecord, most: usize) -> Result<Knowledg
                 }
             }
             1 => {
-                let wanted = |from, report: &Report| known.wants_report(from, report.number);
-                let reports = statements(list, &mut left, wanted)?;
+                let is_lost = |from, report: &Report| from == record.node_id() && record.has_lost(report);
+                let wanted =
+                    |from, report: &Report| known.wants_report(from, report.number) || is_lost(from, report);
+                let mut reports = statements(list, &mut left, wanted)?;
+                if left == 0 && reserved > 0 {
+                    // The rollback guard relies on an answer including this node's own report.
+                    reports.extend(statements(list, &mut reserved, is_lost)?);
+                }
                 news.reports = reports.into_iter().map(|report| (report.signer(), report)).collect();
             }
             2 => {

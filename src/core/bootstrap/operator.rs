@@ -45,8 +45,11 @@ pub enum OverrideRefused {
          that it has then"
     )]
     Doubted,
-    /// Nobody is named.
-    #[error("an override names at least one founder")]
+    /// No server that may bootstrap is named.
+    #[error(
+        "cannot override: no named server may bootstrap a cluster; name at least one founder that runs with --bootstrap-expect \
+         and without --join-only or --cluster-id"
+    )]
     Nobody,
     /// The record cannot be trusted.
     #[error("this agent cannot write its record: run the override on another one")]

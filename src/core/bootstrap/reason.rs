@@ -103,8 +103,8 @@ reasons! {
         who: Counting,
     } = "too_many_servers",
         "{known} servers count, and beyond {most} two clusters could be founded: {who}",
-        "take those that are gone out of the provider, or say of each `chronik-agent bootstrap vouch --gone ADDR|ID`; start a \
-         surplus that lives with --join-only";
+        "if an address is gone, or belongs to another cluster with a different gossip key (which cannot answer), remove it from \
+         the provider or run `chronik-agent bootstrap vouch --gone ADDR|ID`; start surplus servers with --join-only";
 
     /// Some servers name the founders with `--founders`, and others count them.
     FoundersDiffer {
@@ -244,7 +244,8 @@ reasons! {
     /// The server holds data and has not said of which cluster.
     ServerHoldsData = "server_holds_data",
         "the server holds data of a cluster it does not name",
-        "bring it under its agents with `chronik-agent bootstrap adopt` on one of them";
+        "if the agents know no cluster, run `chronik-agent bootstrap adopt` on one of them; otherwise report the data's cluster_id \
+         with PUT /v1/server, or move the data away so that the server joins as a new member";
 
     /// Only nodes that are gone have said that a cluster exists.
     ClaimUnconfirmed {
@@ -327,14 +328,14 @@ reasons! {
         "there are {voters} voters, and {most} are kept",
         "nothing to do; a greater --voters keeps more, and one that is gone is replaced";
 
-    /// The agent beside the leader has not admitted the server, for another reason.
+    /// Other agents have not cleared the server to start: the leader's agent has not admitted it, or the rollback guard holds it.
     NotAdmitted {
         /// The reason.
         why: String,
         /// Its remedy.
         remedy: String,
     } = "not_admitted",
-        "the server is not among the members yet: {why}",
+        "{why}",
         "{remedy}";
 
     /// No agent beside a leader has said anything about the server.

@@ -14,7 +14,7 @@ use super::{
     notes::Notes,
     offer,
     reading::Reading,
-    report::Report,
+    report::{Holding, Report},
     server_id::ServerId,
     speaker::Speaker,
     terms::Terms,
@@ -227,7 +227,8 @@ impl FoundingRecord {
         self.accepted_id() == Some(id) || self.knowledge.foundings.get(&id).is_some_and(is_signed)
     }
 
-    fn accepted_id(&self) -> Option<ClusterId> {
+    /// The cluster that this node last voted to create.
+    pub(super) fn accepted_id(&self) -> Option<ClusterId> {
         self.accepted.as_ref().map(|accepted| accepted.founding.id())
     }
 
@@ -263,6 +264,29 @@ impl FoundingRecord {
     /// The report of this node.
     pub(super) fn own_report(&self) -> Option<&Report> {
         self.knowledge.reports.get(&self.node_id()).map(Deref::deref)
+    }
+
+    /// True if this record does not account for a report signed with its key, which means that it was rolled back. The numbers
+    /// may be equal, because a rolled-back agent reuses them.
+    pub(super) fn has_lost(&self, report: &Report) -> bool {
+        self.own_report().is_none_or(|own| own.number <= report.number && own != report)
+    }
+
+    /// Restores to a rolled-back record what a peer remembers about the local server. Returns the holding to publish, which keeps
+    /// the higher progress so that a second rollback to the same snapshot is detected too.
+    pub(super) fn restore_progress(&mut self, remembered: &Holding) -> Holding {
+        let notes = self.notes_mut(remembered.cluster_id);
+        notes.begun = true;
+        if let Some(starts) = remembered.starts {
+            // A driver may publish the counter under its own id for the server, but `exec` compares it under the id in the data
+            // directory. An id noted at start 1 is not kept, because it may be that of an empty directory.
+            let local = notes.last_start.clone().filter(|last| last.number > 1).map(|last| last.server_id);
+            notes.note_start(local.as_ref().unwrap_or(&remembered.server_id), starts, false);
+        }
+        let own = self.own_report().and_then(|own| own.holds.as_ref());
+        let is_ahead =
+            |own: &&Holding| own.cluster_id == remembered.cluster_id && own.starts >= remembered.starts;
+        own.filter(is_ahead).unwrap_or(remembered).clone()
     }
 
     /// Changes the report of this node. It gets the next number if that changes anything.

@@ -5,6 +5,7 @@ mod clusters;
 mod lies;
 mod overrides;
 mod record;
+mod rollback;
 mod servers;
 mod voters;
 mod words;
@@ -196,6 +197,12 @@ impl Host {
             }
             _ => said,
         }
+    }
+
+    /// Lets a peer answer the rollback guard with no news.
+    fn pass_guard(&mut self) {
+        let number = self.machine.pace.number_question(id(1));
+        self.hear(1, Body::Answer(Box::new(Answer { number, knowledge: Knowledge::default() })));
     }
 
     fn see(&mut self, sightings: Sightings) -> Vec<(NodeId, Body)> {

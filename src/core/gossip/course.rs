@@ -247,6 +247,7 @@ impl Gossip {
         let Some(ended) = self.parts.link.end(exchange, reply, now) else { return };
         let (to, purpose) = (ended.to, ended.purpose);
         let mut out = Vec::new();
+        self.parts.joining.note_cluster(to, ended.is_other_cluster, self.parts.clock.rng(), &mut out);
         if let Purpose::Keys(question, member) = purpose {
             let answer = keyrings::read_answer(member, to, ended.answer);
             let (own, me) = (self.parts.link.keyring(), self.parts.engine.me());

@@ -1,13 +1,20 @@
 //! Joining: the addresses worth dialling, and the endless loop that dials them. Alone is not dead; a node without members
 //! asks every address it has ever heard of, for ever, and one with members keeps trying those that are missing.
 
+#[cfg(test)]
+mod checker;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     time::{Duration, Instant},
 };
 
-use rand::{RngExt as _, rngs::StdRng, seq::SliceRandom as _};
+use rand::{
+    RngExt as _,
+    rngs::StdRng,
+    seq::{IteratorRandom as _, SliceRandom as _},
+};
 
 use super::{
     action::{Action, Purpose, Question},
@@ -44,6 +51,8 @@ pub(super) struct Joining {
     own: BTreeSet<SocketAddr>,
     /// Addresses from which an agent has answered, whatever address it gives itself.
     answered: BTreeSet<SocketAddr>,
+    /// Seeds whose latest response named another cluster.
+    other_cluster: BTreeSet<SocketAddr>,
     round: Option<Round>,
     /// Number of dials of rounds under way, also of those before this one.
     outstanding: usize,
@@ -84,6 +93,7 @@ impl Joining {
             cached: cached.into_iter().collect(),
             own: [own].into(),
             answered: BTreeSet::new(),
+            other_cluster: BTreeSet::new(),
             round: None,
             outstanding: 0,
             planned: 1,
@@ -97,6 +107,7 @@ impl Joining {
     pub(super) fn set_seeds(&mut self, seeds: impl IntoIterator<Item = SocketAddr>) -> bool {
         let seeds: BTreeSet<_> = seeds.into_iter().collect();
         let any_new = seeds.difference(&self.seeds).any(|addr| !self.own.contains(addr));
+        self.other_cluster.retain(|addr| seeds.contains(addr));
         self.seeds = seeds;
         any_new
     }
@@ -181,9 +192,27 @@ impl Joining {
         self.answered.insert(addr);
     }
 
-    /// True if an agent has answered at `addr`.
+    /// Records whether the latest dial of `addr` reached another cluster. Any other outcome withdraws that finding, because the
+    /// address may have been reassigned.
+    pub(super) fn note_cluster(
+        &mut self,
+        addr: SocketAddr,
+        is_other: bool,
+        rng: &mut StdRng,
+        out: &mut Vec<Action>,
+    ) {
+        if !is_other {
+            self.other_cluster.remove(&addr);
+        } else if self.seeds.contains(&addr) && self.other_cluster.insert(addr) {
+            // That cluster probably has more seeds in the list, and each delays the bootstrap until it has been dialled.
+            let unanswered = self.seeds.iter().copied().filter(|seed| !self.has_answered(*seed));
+            out.extend(unanswered.sample(rng, WANTED).into_iter().map(Action::exchange));
+        }
+    }
+
+    /// True if an agent of this cluster or another has answered at `addr`.
     pub(super) fn has_answered(&self, addr: SocketAddr) -> bool {
-        self.answered.contains(&addr) || self.own.contains(&addr)
+        self.answered.contains(&addr) || self.own.contains(&addr) || self.other_cluster.contains(&addr)
     }
 
     /// Begins a round over all addresses, those of failed members too, and plans the next.

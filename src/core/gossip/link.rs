@@ -15,13 +15,13 @@ use super::{
     echoes::Echoes,
     frame,
     output::{Dial, ExchangeId, NoAnswer, Transmit},
+    retry::{Again, Unanswered},
     state::{Reply, Request},
 };
 use crate::{
     counters::Counters,
     wire::{
-        Admitted, Freshness, KeyId, Keyring, Kind, MAX_DATAGRAM, Opened, Origin, PacketId, Stranger, Wire,
-        WireError,
+        Admitted, Freshness, Keyring, Kind, MAX_DATAGRAM, Opened, Origin, PacketId, Stranger, Wire, WireError,
     },
 };
 
@@ -80,41 +80,6 @@ pub(super) enum Content {
     Again(Again),
 }
 
-/// A request that may have to be sent once more: because the other wants a proof that it is of now, or because it may
-/// have another of our keys.
-#[derive(Debug)]
-pub(super) struct Again {
-    payload: Vec<u8>,
-    /// Key under which it was sent.
-    key: KeyId,
-    /// Keys not tried yet, the likeliest last.
-    untried: Vec<KeyId>,
-    /// Set once it was asked for the proof.
-    challenged: bool,
-}
-
-impl Again {
-    /// The request to send after such an answer; `None` if that would not help.
-    fn next(mut self, answer: Unanswered) -> Option<Self> {
-        match answer {
-            Unanswered::Challenged if !self.challenged => Some(Self { challenged: true, ..self }),
-            Unanswered::Closed => Some(Self { key: self.untried.pop()?, ..self }),
-            Unanswered::Challenged | Unanswered::Otherwise => None,
-        }
-    }
-}
-
-/// Kind of a reply that may be no answer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Unanswered {
-    /// The other closed the connection.
-    Closed,
-    /// The other wants a proof that the request is of now.
-    Challenged,
-    /// An answer, or a failure after which another try would not help.
-    Otherwise,
-}
-
 /// Datagrams that are collected for an answer.
 #[derive(Debug)]
 struct Answering {
@@ -147,6 +112,8 @@ pub(super) struct Ended<'a> {
     pub(super) answer: Result<Opened<'a>, String>,
     /// Failure of the stream itself, which tells of the other's host.
     pub(super) failure: Option<NoAnswer>,
+    /// True if the peer answered with another cluster's name. With encryption, that answer is authenticated.
+    pub(super) is_other_cluster: bool,
 }
 
 impl Link {
@@ -208,6 +175,9 @@ impl Link {
         self.counters.exchanges_in += 1;
         let opened = match self.wire.open_whole(frame, None) {
             Ok(opened) if opened.kind == Kind::Request => opened,
+            Ok(Opened { kind: Kind::Refusal, origin: Some(query), .. }) => {
+                return Asked::Answered(Some(self.wire.seal_name(query)));
+            }
             Ok(_) => {
                 self.count_refused();
                 return Asked::Answered(None);
@@ -241,7 +211,13 @@ impl Link {
         let Exchange { to, purpose, stamp, again, .. } = self.exchanges.remove(&exchange)?;
         self.dials.end(exchange);
         let failure = reply.as_ref().err().cloned();
-        let answer = self.open_reply(to, stamp, reply, now);
+        let reply = reply.map(|frame| self.open_reply(to, stamp, frame, now));
+        let is_other_cluster = matches!(reply, Ok(Err(WireError::OtherCluster(_))));
+        let answer = match reply {
+            Ok(opened) => opened.map_err(|error| error.to_string()),
+            Err(NoAnswer::Closed) if self.wire.keyring().is_some() => Err(WRONG_KEY.to_owned()),
+            Err(error) => Err(error.to_string()),
+        };
         let unanswered = match &answer {
             Ok(opened) if opened.kind == Kind::Challenge => Unanswered::Challenged,
             _ if failure == Some(NoAnswer::Closed) => Unanswered::Closed,
@@ -251,7 +227,7 @@ impl Link {
             self.ask_again(to, purpose, next);
             return None;
         }
-        Some(Ended { to, purpose, answer, failure })
+        Some(Ended { to, purpose, answer, failure, is_other_cluster })
     }
 
     /// Opens an answer. One that opens was sent after the request it answers.
@@ -259,17 +235,10 @@ impl Link {
         &mut self,
         to: SocketAddr,
         request: Option<PacketId>,
-        reply: Result<&'a mut [u8], NoAnswer>,
+        frame: &'a mut [u8],
         now: Instant,
-    ) -> Result<Opened<'a>, String> {
-        let frame = reply.map_err(|error| match error {
-            NoAnswer::Closed if self.wire.keyring().is_some() => WRONG_KEY.to_owned(),
-            NoAnswer::Closed | NoAnswer::Refused | NoAnswer::Unreached(_) | NoAnswer::Failed(_) => {
-                error.to_string()
-            }
-        })?;
-        let opened = self.wire.open_whole(frame, request).inspect_err(|error| self.refuse(to, error, now));
-        let opened = opened.map_err(|error| error.to_string())?;
+    ) -> Result<Opened<'a>, WireError> {
+        let opened = self.wire.open_reply(frame, request).inspect_err(|error| self.refuse(to, error, now))?;
         self.wire.note_answer(to, opened.origin);
         self.echoes.note_there(to);
         Ok(opened)
@@ -381,7 +350,7 @@ impl Link {
     pub(super) fn open_stream(&mut self, waiting: &Waiting, payload: Vec<u8>) -> Dial {
         let mut untried = self.wire.keys_for(waiting.to);
         match untried.pop() {
-            Some(key) => self.open_again(waiting, Again { payload, key, untried, challenged: false }),
+            Some(key) => self.open_again(waiting, Again::new(payload, key, &untried, waiting.purpose)),
             None => {
                 let (frame, stamp) = self.wire.seal_request(waiting.to, None, &payload);
                 self.note_opened(waiting, frame, stamp, None)
@@ -391,7 +360,7 @@ impl Link {
 
     /// Opens a stream with a request that was sent before.
     pub(super) fn open_again(&mut self, waiting: &Waiting, again: Again) -> Dial {
-        let (frame, stamp) = self.wire.seal_request(waiting.to, Some(again.key), &again.payload);
+        let (frame, stamp) = again.seal(&mut self.wire, waiting.to);
         self.note_opened(waiting, frame, stamp, Some(again))
     }
 
@@ -404,7 +373,7 @@ impl Link {
     ) -> Dial {
         let Waiting { exchange, to, .. } = *waiting;
         self.counters.exchanges_out += 1;
-        let kept = again.as_ref().map_or(0, |again| again.payload.len());
+        let kept = again.as_ref().map_or(0, Again::kept_bytes);
         self.dials.note_frame(exchange, frame.len() + kept);
         if let Some(opened) = self.exchanges.get_mut(&exchange) {
             (opened.stamp, opened.again) = (stamp, again);

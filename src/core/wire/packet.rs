@@ -42,7 +42,8 @@ pub enum Kind {
     Request = 3,
     /// Frame: answers.
     Reply = 4,
-    /// Frame: the request was for another cluster; the envelope says which one this is.
+    /// Frame: the request was for another cluster; the envelope says which one this is. With encryption: a query for the
+    /// cluster name, or the response that contains it.
     Refusal = 5,
     /// Frame: the request may be an old one; ask again, and name this frame in it.
     Challenge = 6,

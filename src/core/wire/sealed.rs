@@ -10,7 +10,7 @@
 //!
 //! Authenticated beside the ciphertext: all that stands before it, so the kind, which is the direction, too; the name
 //! of the cluster, which does not travel; and in an answer the boot id and the number of the request, so that it
-//! answers that request and no other.
+//! answers that request and no other. [`Kind::Refusal`], which only asks for or states a cluster name, is not bound to a name.
 //!
 //! **Nonces never repeat.** A nonce is the boot id, two zeros and the number. The boot id is 16 random bytes that a
 //! process draws at its start and keeps; the number grows with every packet it seals, of either transport, and never
@@ -268,7 +268,9 @@ fn cipher(key: &Key) -> XChaCha20Poly1305 {
 /// The bytes that are authenticated beside the ciphertext: the head, the cluster's name with its length, and the
 /// identity of the request that is answered.
 fn associated(head: &[u8], cluster: &ClusterName, request: Option<PacketId>) -> Vec<u8> {
-    let name = cluster.as_str().as_bytes();
+    // Clusters that share a key must be able to tell each other their names.
+    let is_name_exchange = head.get(2) == Some(&(Kind::Refusal as u8));
+    let name = if is_name_exchange { &[] } else { cluster.as_str().as_bytes() };
     let length = u8::try_from(name.len()).expect("a cluster name has at most 32 bytes");
     let mut all = Vec::with_capacity(HEAD + 1 + name.len() + PacketId::LEN);
     all.extend_from_slice(head);

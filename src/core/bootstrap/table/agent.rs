@@ -108,6 +108,7 @@ impl Agent {
         let now = Instant::now();
         let machine = Bootstrap::new(config(me), record(me, of), now, StdRng::seed_from_u64(7));
         let mut agent = Self { machine, me, now };
+        agent.skip_rollback_guard();
         agent.save();
         agent
     }
@@ -116,7 +117,13 @@ impl Agent {
     pub(super) fn restart(&mut self) {
         let record = self.machine.outbox.record().clone();
         self.machine = Bootstrap::new(config(self.me), record, self.now, StdRng::seed_from_u64(8));
+        self.skip_rollback_guard();
         self.save();
+    }
+
+    /// Records are never rolled back in this model, so the guard could only delay steps. It has its own model.
+    fn skip_rollback_guard(&mut self) {
+        self.machine.guard.waive(PROOF.id());
     }
 
     /// The agent while a server waits beside it that has just said so, in the midst of its look.

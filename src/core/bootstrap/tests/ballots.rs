@@ -414,3 +414,21 @@ fn an_observer_takes_no_part_and_a_server_with_data_says_so() {
         assert_eq!(host.machine.attestation(), attestation);
     }
 }
+
+#[test]
+fn a_refused_ballot_is_retried_once_the_surplus_seeds_no_longer_count() {
+    let mut host = Host::new(config(3));
+    let surplus = Counted { silent: (5..8).map(|seed| founder(seed).addr).collect(), ..counted(3) };
+    host.see(sightings(2));
+    let ballot = prepared(&host.wait(2 * SECOND));
+    let refusal =
+        Nack { ballot, promised: None, refusal: Refusal::TooManyServers, counted: Some(surplus.clone()) };
+    host.hear(1, Body::Nack(refusal));
+    host.wait(60 * SECOND);
+    assert_eq!(host.reasons(), ["too_many_servers"], "nothing is known here about those seeds");
+    let listed = Listed { since: host.now, by: Default::default() };
+    let unanswered_seeds = surplus.silent.iter().map(|addr| (*addr, listed.clone())).collect();
+    host.see(Sightings { counted: surplus, unanswered_seeds, ..sightings(2) });
+    host.see(sightings(2));
+    assert!(prepared(&host.wait(60 * SECOND)) > ballot);
+}

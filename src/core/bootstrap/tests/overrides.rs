@@ -29,7 +29,8 @@ fn an_override_replaces_what_is_not_established() {
     let mut other = Host::knowing(config(3), &one);
     other.hear(1, known(&host));
     assert_eq!(other.machine.cluster().unwrap().id, new);
-    let mut member = Host::knowing(config(3), &one);
+    let mut member = Host::restarted(fixture::config(2), FoundingRecord::blank(key(2)));
+    member.hear(1, founded(&one));
     member.machine.established(&report(one.id(), 1, &[]), member.now).unwrap();
     member.drain();
     assert_eq!(refused(&mut member, &[0]), Err(OverrideRefused::Established(one.id())));

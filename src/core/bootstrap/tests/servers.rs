@@ -102,6 +102,7 @@ fn a_late_answer_to_a_look_of_an_earlier_life_is_none() {
     let once = ServerReport { once: true, ..blank_server("first") };
     let mut late = Vec::new();
     let mut host = Host::restarted(config(3), host.disk);
+    host.pass_guard();
     host.machine.server_attests(once.clone(), host.now);
     for _ in 0..2 {
         for (to, body) in host.wait(SECOND / 2) {
@@ -116,6 +117,7 @@ fn a_late_answer_to_a_look_of_an_earlier_life_is_none() {
     }
     assert_eq!(host.decision(), "bootstrap");
     let mut host = Host { machine: restarted_otherwise(&host.disk, host.now), ..host };
+    host.pass_guard();
     host.machine.server_attests(once, host.now);
     for (from, blank) in late.clone().into_iter().chain(late) {
         host.hear(from, blank);
@@ -252,6 +254,7 @@ fn each_cell_of_the_table_of_what_a_server_is_told() {
                 }
                 disk.notes = Some(notes);
                 host = Host::restarted(config(3), disk);
+                host.pass_guard();
                 if established {
                     host.hear(1, reported(1, 1, group(cluster.id(), 1, voters)));
                 }
@@ -368,6 +371,7 @@ fn data_of_an_earlier_start_than_is_known_is_from_a_backup() {
     again.machine.server_attests(started(6), again.now);
     again.drain();
     assert_eq!(again.reasons(), ["server_state_old"], "it is on disk");
+    again.pass_guard();
     again.machine.server_attests(ServerReport { starts: None, ..started(0) }, again.now);
     again.drain();
     assert_eq!(again.decision(), "resume", "where nobody counts, nothing follows");

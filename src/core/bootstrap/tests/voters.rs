@@ -379,7 +379,7 @@ fn a_server_whose_first_start_was_cut_off_is_started_again_where_it_puts_itself_
     }
 }
 
-/// A server that never had a vote joins with whatever it holds; one that had is to be emptied first.
+/// A server that never had a vote may join with data of this cluster; a removed voter must be emptied first.
 #[test]
 fn a_server_that_was_named_once_is_missed_once_it_is_not() {
     let cluster = founding(1..4, 1);
@@ -387,6 +387,10 @@ fn a_server_that_was_named_once_is_missed_once_it_is_not() {
     let mut host = Host::knowing(config(3), &cluster);
     host.hear(1, list(1, [1, 2, 3]));
     host.machine.server_attests(server_with_data("a"), host.now);
+    host.drain();
+    assert_eq!(host.reasons(), ["server_holds_data"]);
+    let identified = ServerReport { cluster_id: Some(cluster.id()), ..server_with_data("a") };
+    host.machine.server_attests(identified, host.now);
     host.drain();
     assert_eq!(host.decision(), "join");
     host.hear(1, list(2, [0, 1, 2]));

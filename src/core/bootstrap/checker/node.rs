@@ -1,0 +1,87 @@
+//! A complete bootstrap machine with its disk, and a breadth-first search over its inputs.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    time::Instant,
+};
+
+use rand::{SeedableRng as _, rngs::StdRng};
+
+use crate::{
+    bootstrap::{
+        Answer, Attestation, Ballot, Body, Bootstrap, Config, Contact, Founding, FoundingRecord, Knowledge,
+        Message, Sighting,
+        fixture::{founder, id, name, proven},
+    },
+    node::Role,
+};
+
+/// The agent under test.
+pub(super) struct Node {
+    pub(super) machine: Bootstrap,
+    pub(super) disk: FoundingRecord,
+    pub(super) now: Instant,
+}
+
+impl Node {
+    pub(super) fn start(config: Config, disk: FoundingRecord) -> Self {
+        #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
+        let now = Instant::now();
+        Self { machine: Bootstrap::new(config, disk.clone(), now, StdRng::seed_from_u64(7)), disk, now }
+    }
+
+    pub(super) fn save(&mut self) {
+        while let Some(unsaved) = self.machine.poll_save() {
+            self.disk = unsaved.record().clone();
+            self.machine.saved(unsaved, self.now);
+        }
+    }
+
+    /// Delivers a peer's encoded answer to a request of this process or, unless `is_fresh`, of an earlier one.
+    pub(super) fn receive(&mut self, peer: usize, knowledge: &Knowledge, is_fresh: bool) {
+        let number = self.machine.pace.number_question(id(peer)) ^ u64::from(!is_fresh);
+        let body = Body::Answer(Box::new(Answer { number, knowledge: knowledge.clone() }));
+        let bytes = minicbor::to_vec(Message { cluster_name: name(), body }).unwrap();
+        let message = self.machine.open(id(peer), &bytes).unwrap();
+        self.machine.handle_message(id(peer), &message, self.now);
+    }
+}
+
+/// The replicated state of a cluster that these servers have just agreed to create.
+pub(super) fn agreed(founders: impl Iterator<Item = usize>) -> Knowledge {
+    let founding =
+        Founding::new(&name(), Ballot { round: 1, node: id(1) }, founders.map(founder).collect(), None);
+    Knowledge { foundings: [(founding.id(), proven(&founding))].into(), ..Knowledge::default() }
+}
+
+/// A live peer that advertises this digest of its state.
+pub(super) fn live(peer: usize, knowledge: Option<u64>) -> Sighting {
+    Sighting {
+        founder: founder(peer),
+        zone: None,
+        role: Role::Server,
+        contact: Contact::Direct,
+        expect: None,
+        named: None,
+        cluster_id: None,
+        attestation: Attestation::Silent,
+        knowledge,
+    }
+}
+
+/// Explores all reachable states and returns the shortest trace that violates an invariant. Machines cannot be cloned, so `run`
+/// replays a trace and returns the resulting state, or `None` for a violation.
+pub(super) fn violation<Step: Copy, State: Ord>(
+    steps: &[Step],
+    run: impl Fn(&[Step]) -> Option<State>,
+) -> Option<Vec<Step>> {
+    let (mut seen, mut queue) = (BTreeSet::new(), VecDeque::from([Vec::new()]));
+    while let Some(trace) = queue.pop_front() {
+        let Some(state) = run(&trace) else { return Some(trace) };
+        if seen.insert(state) {
+            queue.extend(steps.iter().map(|step| [&trace[..], &[*step]].concat()));
+        }
+    }
+    println!("{} states", seen.len());
+    None
+}

@@ -1,0 +1,83 @@
+//! The rollback guard's requests, messages and exemptions. Its safety is model-checked in `checker::rollback`.
+
+use super::*;
+
+fn launched(starts: u64) -> ServerReport {
+    ServerReport { starts: Some(starts), once: true, ..server_with_data("s") }
+}
+
+/// A voter of an established cluster of three, whose server was last started with counter 5.
+fn voter() -> (Host, ClusterId) {
+    let cluster = founding(0..3, 1);
+    let mut host = Host::knowing(config(3), &cluster);
+    host.machine.server_begins(launched(5), host.now);
+    host.machine.established(&report(cluster.id(), 1, &[]), host.now).unwrap();
+    host.drain();
+    (host, cluster.id())
+}
+
+fn rebooted(disk: &FoundingRecord) -> Host {
+    let mut host = Host::restarted(config(3), disk.clone());
+    host.machine.server_attests(launched(5), host.now);
+    host.drain();
+    host
+}
+
+#[test]
+fn the_guard_names_the_missing_voters_and_keeps_asking_them_at_any_address() {
+    let mut host = rebooted(&voter().0.disk);
+    let message = host.machine.decision().reasons()[0].to_string();
+    assert!(message.contains("1 more of these voters' agents answer (b, c)"), "{message}");
+    let mut seen = sightings(1);
+    let peer = seen.nodes.get_mut(&id(1)).unwrap();
+    (peer.knowledge, peer.founder) = (host.machine.knowledge(), Founder { id: id(1), ..founder(8) });
+    host.see(seen);
+    let said = host.wait(SECOND);
+    let [(to, Body::Ask(number))] = said[..] else { panic!("{said:?}") };
+    assert_eq!((to, host.decision()), (id(1), "wait"));
+    host.hear(1, Body::Answer(Box::new(Answer { number, knowledge: Knowledge::default() })));
+    assert_eq!(host.wait(SECOND), []);
+    host.see(sightings(2));
+    assert_eq!(host.decision(), "resume", "an open guard stays open");
+}
+
+#[test]
+fn a_running_server_or_an_operator_opens_the_guard() {
+    let (before, cluster) = voter();
+    let ways: [fn(&mut Host, ClusterId); 3] = [
+        |host, cluster| host.machine.established(&report(cluster, 1, &[]), host.now).unwrap(),
+        |host, cluster| host.machine.recover(cluster, host.now).unwrap(),
+        |host, _| {
+            (1..3).for_each(|peer| _ = host.machine.forget(id(peer), None, nobody(), host.now).unwrap())
+        },
+    ];
+    for open in ways {
+        let mut host = rebooted(&before.disk);
+        assert_eq!(host.reasons(), ["not_admitted"]);
+        open(&mut host, cluster);
+        host.drain();
+        assert_eq!(host.decision(), "resume");
+    }
+}
+
+#[test]
+fn peers_keep_the_counter_when_a_driver_reports_without_it() {
+    for driver_id in ["s", "redis:/a"] {
+        let (mut host, _) = voter();
+        let snapshot = host.disk.clone();
+        host.machine.server_begins(launched(6), host.now);
+        host.machine.server_attests(server_with_data(driver_id), host.now);
+        host.drain();
+        let mut reverted = Host::restarted(config(3), snapshot);
+        reverted.hear(1, known(&host));
+        assert_eq!(reverted.reasons(), ["not_admitted"], "the server has not reported yet");
+        for (starts, reasons) in [(5, &["server_state_old"][..]), (6, &[])] {
+            reverted.machine.server_attests(launched(starts), reverted.now);
+            reverted.drain();
+            assert_eq!(
+                reverted.machine.decision().reasons().iter().map(Reason::code).collect::<Vec<_>>(),
+                reasons
+            );
+        }
+    }
+}

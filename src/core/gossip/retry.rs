@@ -1,0 +1,69 @@
+//! Retries of an encrypted request: with a freshness proof, under another key, or as a query for the peer's cluster name.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+
+use super::action::Purpose;
+use crate::wire::{KeyId, PacketId, Wire};
+
+/// An encrypted request and its remaining attempts.
+#[derive(Debug)]
+pub(super) struct Again {
+    payload: Vec<u8>,
+    attempt: Attempt,
+    /// Remaining attempts, the next one last.
+    untried: Vec<Attempt>,
+    /// Set once the peer has asked for a freshness proof.
+    challenged: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Attempt {
+    Request(KeyId),
+    /// An agent of another cluster cannot decrypt the request even with the right key, but it can answer this query.
+    NameQuery(KeyId),
+}
+
+/// Outcome of an attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Unanswered {
+    /// The peer closed the connection.
+    Closed,
+    /// The peer wants a freshness proof.
+    Challenged,
+    /// A response, or a failure that a retry would not fix.
+    Otherwise,
+}
+
+impl Again {
+    /// Plans the attempts under `key` and then under `others`, last first.
+    pub(super) fn new(payload: Vec<u8>, key: KeyId, others: &[KeyId], purpose: Purpose) -> Self {
+        let may_be_seed = matches!(purpose, Purpose::Round | Purpose::Exchange | Purpose::Asked(_));
+        let queries = others.iter().copied().chain([key]).filter(|_| may_be_seed).map(Attempt::NameQuery);
+        let untried = queries.chain(others.iter().copied().map(Attempt::Request)).collect();
+        Self { payload, attempt: Attempt::Request(key), untried, challenged: false }
+    }
+
+    /// The attempt to make after this outcome, if any.
+    pub(super) fn next(mut self, answer: Unanswered) -> Option<Self> {
+        match answer {
+            Unanswered::Challenged if !self.challenged => Some(Self { challenged: true, ..self }),
+            Unanswered::Closed => Some(Self { attempt: self.untried.pop()?, ..self }),
+            Unanswered::Challenged | Unanswered::Otherwise => None,
+        }
+    }
+
+    /// Encrypts the current attempt. Returns the frame and the id to which the response is bound.
+    pub(super) fn seal(&self, wire: &mut Wire, to: SocketAddr) -> (Bytes, Option<PacketId>) {
+        match self.attempt {
+            Attempt::Request(key) => wire.seal_request(to, Some(key), &self.payload),
+            Attempt::NameQuery(key) => wire.seal_name_query(key),
+        }
+    }
+
+    /// Number of bytes kept for retries.
+    pub(super) fn kept_bytes(&self) -> usize {
+        self.payload.len()
+    }
+}
