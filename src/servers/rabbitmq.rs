@@ -165,14 +165,13 @@ impl RabbitMq {
             let inventory = Inventory::read(&mut node, members, &running, Some(leaving)).await?;
             let plan =
                 plan::remove(&inventory, leaving, running.contains(leaving)).map_err(Fault::Refused)?;
-            match execute(&mut node, &plan).await {
-                Err(Fault::Broken(_)) if node.name == leaving => {
-                    return Err(Fault::Refused(
-                        "the node has stopped; the next leader's agent removes it".to_owned(),
-                    ));
-                }
-                result => result?,
+            let result = execute(&mut node, &plan).await;
+            if node.name == leaving && matches!(result, Ok(()) | Err(Fault::Broken(_))) {
+                return Err(Fault::Refused(
+                    "the node is handing over; the next leader's agent removes it".to_owned(),
+                ));
             }
+            result?;
         }
     }
 

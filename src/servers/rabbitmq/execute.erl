@@ -68,9 +68,12 @@ ChangeNode = fun
         ok = erpc:call(Node, rabbit_maintenance, drain, []),
         Stop(Node);
     (<<"confirm_stopped">>, Node) ->
-        case lists:member(Node, nodes()) andalso rpc:call(Node, rabbit, is_running, []) of
-            true -> {error, still_running};
-            _ -> case lists:member(Node, nodes()) of true -> Stop(Node); false -> ok end
+        case lists:member(Node, nodes()) andalso rpc:call(Node, rabbit_boot_state, get, []) of
+            false -> ok;
+            {badrpc, nodedown} -> ok;
+            %% Forgetting a node whose runtime is still up would reset its Khepri store.
+            State when State =:= stopping; State =:= stopped -> Stop(Node);
+            State -> {error, {node_is_starting_or_running, State}}
         end;
     (<<"forget">>, Node) ->
         _ = code:ensure_loaded(rabbit_db_cluster),
