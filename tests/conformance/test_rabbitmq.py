@@ -34,6 +34,7 @@ def test_connection_errors_name_their_cause(new_cluster, secure):
         host.start()
 
         def check(cause=cause):
+            assert host.api("/v1/self")["driver"], "the agent has not polled yet"
             assert cause in host.troubles()
 
         eventually(check)
