@@ -80,10 +80,6 @@ fn rows() -> Vec<(&'static str, Row)> {
         ),
         ("an older copy would take votes back", Test("fault_ends_by_a_reset")),
         (
-            "is of its own cluster {}, and not of {}",
-            Test("an_etcd_of_another_cluster_reports_nothing_and_is_told_so"),
-        ),
-        (
             "it is no JSON ({0})",
             Test("a_certificate_is_verified_without_an_agent_and_proves_nothing_once_it_is_changed"),
         ),
@@ -109,16 +105,11 @@ fn rows() -> Vec<(&'static str, Row)> {
         ("no group key is set, so say `chronik-agent voters add {name}`", added()),
         ("the name is longer than any that a node has", added()),
         ("start it through `chronik-agent exec`, or attest it", added()),
-        (
-            "has to name the agent's user: start it by `chronik-agent exec`",
-            Test("a_nats_that_does_not_know_its_agent_is_started_by_exec_instead"),
-        ),
         ("or remove it with `chronik-agent voters remove {member}`", judged()),
         ("no agent {0} is known here", judged()),
         ("is not on the server's list: see", judged()),
         ("has no vote to replace: remove it with", judged()),
         ("what was begun goes on", Shows),
-        ("its server does not answer: see", Shows),
         ("\"do what `chronik-agent bootstrap` says\"", Test("voters_differ_ends_with_the_next_report")),
         ("the record does not serve, and this agent", Test("fault_ends_by_a_reset")),
         ("it does not vote: see", Shows),
@@ -131,27 +122,48 @@ fn rows() -> Vec<(&'static str, Row)> {
         ("and give every agent --encrypt-key-file", Shows),
         ("no quorum: `chronik-agent bootstrap` says what it waits for", Shows),
         ("`chronik-agent bootstrap` says what to do", Shows),
+        ("the server does not respond: see", Shows),
+        (
+            "remove it; if the majority is lost",
+            Test("test_etcd_forms_one_cluster_from_files_variables_and_wrappers"),
+        ),
+        (
+            "or take over an existing cluster with",
+            Test("test_adopted_etcd_resumes_and_recovers_with_its_original_file"),
+        ),
+        ("and fix what `chronik-agent voters` reports there", Shows),
+        ("stop it, move its data directory aside", Test("test_server_in_a_cluster_of_its_own")),
+        ("it runs in single-node mode", Test("test_double_hang_and_unknown_replies")),
+        (
+            "the system account must list the agent's user",
+            Test("a_nats_that_does_not_know_its_agent_is_started_by_exec_instead"),
+        ),
+        ("or report it with PUT /v1/server", Test("test_reverted_agent_asks_its_server_to_report")),
     ]
 }
 
-/// All source files below a folder.
-fn sources(folder: &Path, found: &mut Vec<(String, String)>) {
+/// All files with this extension below a folder.
+fn sources(folder: &Path, extension: &str, found: &mut Vec<(String, String)>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            sources(&path, found);
-        } else if path.extension().is_some_and(|kind| kind == "rs") {
+            sources(&path, extension, found);
+        } else if path.extension().is_some_and(|kind| kind == extension) {
             found.push((path.display().to_string(), fs::read_to_string(&path).unwrap()));
         }
     }
 }
 
-/// The names of all tests of the program and of its core.
+/// The names of all Rust and conformance tests.
 pub(crate) fn tests() -> BTreeSet<String> {
     let (root, mut files) = (Path::new(env!("CARGO_MANIFEST_DIR")), Vec::new());
-    ["src", "tests"].iter().for_each(|folder| sources(&root.join(folder), &mut files));
+    ["src", "tests"].iter().for_each(|folder| sources(&root.join(folder), "rs", &mut files));
+    let mut python = Vec::new();
+    sources(&root.join("tests/conformance"), "py", &mut python);
+    let python = python.iter().flat_map(|(_, text)| text.lines());
+    let python = python.filter_map(|line| line.strip_prefix("def ")?.split_once('('));
     let names = files.iter().flat_map(|(_, text)| text.split("fn ").skip(1));
-    names.filter_map(|after| after.split_once("()")).map(|(name, _)| name.to_owned()).collect()
+    names.filter_map(|after| after.split_once("()")).chain(python).map(|(name, _)| name.to_owned()).collect()
 }
 
 /// The lines of a file without comments and tests, each text in one.
@@ -170,7 +182,7 @@ pub(crate) fn names_a_command(line: &str) -> bool {
 /// All lines of the program that tell users something, each with its file. The reasons have a table of their own.
 fn told() -> Vec<(String, String)> {
     let mut files = Vec::new();
-    sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut files);
+    sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), "rs", &mut files);
     let is_told = |path: &String| !["/reason.rs", "/tests.rs"].iter().any(|end| path.ends_with(end));
     files.retain(|(path, _)| is_told(path));
     let each = files.iter().flat_map(|(path, text)| lines(text).into_iter().map(|line| (path.clone(), line)));

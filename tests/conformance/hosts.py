@@ -131,7 +131,9 @@ class Host:
 
     def path(self, path):
         """Translates an absolute path on this host into one that the test can open."""
-        return Path(f"/proc/{self.init}/root") / Path(path).relative_to("/")
+        # Resolved on the host, because an absolute symbolic link would otherwise lead to the real machine's files.
+        folder = self.check(f"realpath -m {shlex.quote(str(Path(path).parent))}").strip()
+        return Path(f"/proc/{self.init}/root{folder}") / Path(path).name
 
     def write(self, path, text, mode=0o644):
         file = self.path(path)
@@ -168,7 +170,7 @@ class Host:
         return [reason["code"] for reason in self.api("/v1/bootstrap?look=true").get("reasons", [])]
 
     def troubles(self):
-        return "\n".join(self.api("/v1/self")["driver"]["troubles"])
+        return "\n".join((self.api("/v1/self")["driver"] or {}).get("troubles", []))
 
     def edit(self, service, old, new):
         """Replaces text in a service's command."""

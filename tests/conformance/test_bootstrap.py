@@ -116,6 +116,21 @@ def test_reverted_polling_server_is_held_back(new_cluster, report, reason):
     eventually(lambda: reverted.reasons() == [reason])
 
 
+def test_reverted_agent_asks_its_server_to_report(new_cluster):
+    *peers, reverted = hosts = [host.start() for host in add_agents(new_cluster("etcd"), 3)]
+    wait_for("bootstrap", *hosts)
+    attest(reverted, has_state=True, starts=10)
+    snapshot(reverted)
+    attest(reverted, has_state=True, starts=20, once=True)
+    let_progress_replicate(*peers)
+
+    revert_without_network(reverted)
+    reverted.network(up=True)
+    eventually(lambda: "report it with PUT /v1/server" in str(decision(reverted)["reasons"]))
+    attest(reverted, has_state=True, starts=20)
+    wait_for("resume", reverted)
+
+
 @pytest.mark.parametrize("keys", ["none", "same", "different"])
 def test_two_clusters_share_a_seed_list(new_cluster, keys):
     cluster = new_cluster("etcd")

@@ -114,8 +114,10 @@ def test_double_hang_and_unknown_replies(double):
     eventually(lambda: "hung" not in third.troubles())
 
     double.clear("3.hang")
-    double.set("3.reply", '{"node_id": 3, "is_leader": false}')
+    double.set("3.reply", '{"node_id": 3, "is_leader": false, "cluster_nodes": []}')
     third.start()
+    wait_for_trouble(third, "single-node mode")
+    double.set("3.reply", '{"node_id": 3, "is_leader": false}')
     wait_for_trouble(third, "missing field `cluster_nodes`")
     third.kill("agent")
     double.cluster.add_host().start()

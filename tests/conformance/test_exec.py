@@ -171,7 +171,6 @@ def test_zookeeper_merges_the_packaged_file(new_cluster):
     cluster = new_cluster("zookeeper", "system")
     script = "/usr/share/zookeeper/bin/zkServer.sh start-foreground zoo.cfg"
     hosts = add_hosts(cluster, f"chronik-agent exec --attest /var/lib/zookeeper -- {script}")
-    # Edited from inside the host: `Host.write` would follow Debian's absolute link out of it.
     hosts[0].check("echo dataDir=/var/lib/other >> /etc/zookeeper/conf/zoo.cfg")
     assert_refused(hosts[0], "`dataDir` in /etc/zookeeper/conf/zoo.cfg")
     for host in hosts:

@@ -214,9 +214,14 @@ mod tests {
         }
     }
 
-    /// Checks every assignment of absent, lagging and in-sync replicas to five nodes.
     #[test]
     fn no_plan_costs_a_group_its_quorum_or_its_last_copy() {
+        assert_eq!(unsafe_step(false), None);
+        assert_ne!(unsafe_step(true), None, "the mutant must be caught");
+    }
+
+    /// Checks every assignment of absent, lagging and in-sync replicas to five nodes. The mutant treats every replica as in sync.
+    fn unsafe_step(is_mutant: bool) -> Option<String> {
         for (state, size) in (0..3_u32.pow(5)).flat_map(|state| (1..=5).map(move |size| (state, size))) {
             let at_least = |level| -> String {
                 (0..)
@@ -227,8 +232,9 @@ mod tests {
             };
             let (replicas, in_sync) = (at_least(1), at_least(2));
             let survivors = in_sync.replace('a', "").len();
+            let reported = if is_mutant { &replicas } else { &in_sync };
             let [before, after] = ["abcde", "bcde"]
-                .map(|members| inventory(members, vec![group(Stream, Some(size), &replicas, &in_sync)]));
+                .map(|members| inventory(members, vec![group(Stream, Some(size), &replicas, reported)]));
             let plans = [remove(&before, "a", true), remove(&before, "a", false), Ok(restore(&after))];
             for step in plans.iter().flatten().flatten().flatten() {
                 let is_safe = match step.action {
@@ -239,9 +245,12 @@ mod tests {
                     Action::Add => !replicas.contains(step.node),
                     Action::ConfirmStopped => true,
                 };
-                assert!(is_safe, "{step:?} with replicas {replicas}, in sync {in_sync}");
+                if !is_safe {
+                    return Some(format!("{step:?} with replicas {replicas}, in sync {in_sync}"));
+                }
             }
         }
+        None
     }
 
     fn nodes(letters: &str) -> BTreeSet<String> {

@@ -1,0 +1,83 @@
+"""The agent verifies the server that it finds, and does not mistake a failed check for a failed server."""
+
+import pytest
+from cluster import documented
+from hosts import consistently, eventually
+
+
+def state(host):
+    return host.api("/v1/voters")["state"]
+
+
+def test_readme_example(new_cluster):
+    cluster = new_cluster("etcd")
+    cluster.agent_flags = ""
+    commands = documented("README.md", "## Three hosts")
+    first, *others = (cluster.add_host(commands) for _ in range(3))
+    first.check("rm -r /etc/chronik-agent")
+    first.check(documented("README.md", "## Create a key"))
+    cluster.key = first.path("/etc/chronik-agent/key").read_text()
+    for host in others:
+        host.write("/etc/chronik-agent/key", cluster.key, 0o600)
+    cluster.bootstrap()
+    first.check("chronik-agent keys list")
+
+    fourth = cluster.add_host(commands)
+    fourth.check("etcdctl --endpoints http://host-1:2379 put greeting hello")
+    fourth.start()
+    cluster.wait_for_voters()
+    assert fourth.check("etcdctl get greeting --print-value-only") == "hello\n"
+    fourth.check("etcdctl endpoint health --cluster")
+
+
+@pytest.mark.parametrize("announced", [True, False])
+def test_server_in_a_cluster_of_its_own(new_cluster, announced):
+    cluster = new_cluster("etcd")
+    first, _, stray = cluster.bootstrap()
+    original = stray.commands["server"]
+    stray.stop("server")
+    peer = f"http://{stray.ip if announced else 'localhost'}:2380"
+    stray.commands["server"] = (
+        "etcd --data-dir /var/lib/other --listen-peer-urls http://0.0.0.0:2380 "
+        f"--initial-advertise-peer-urls {peer} --initial-cluster default={peer}"
+    )
+    stray.start()
+    eventually(lambda: state(stray) == "wrong_cluster")
+    health = stray.run("chronik-agent health --for vote")
+    assert health.returncode == 1
+    assert "is in the wrong cluster" in health.text
+    eventually(lambda: first.api("/v1/quorum")["voters_alive"] == 2)
+    consistently(lambda: first.api("/v1/quorum")["voters_alive"] == 2, 6)
+
+    stray.stop("server")
+    stray.commands["server"] = original
+    stray.start()
+    cluster.wait_for_voters()
+
+
+def test_failed_check_is_not_a_lost_quorum(new_cluster):
+    cluster = new_cluster("etcd")
+    hosts = cluster.bootstrap()
+    for host in hosts:
+        host.write("/etc/hooks/members", "#!/bin/sh\necho permission denied >&2\nexit 77\n", 0o755)
+        host.stop("agent")
+        host.edit("agent", "--server etcd", "--server hooks=/etc/hooks --endpoint peer=:2380")
+        host.start()
+    first = hosts[0]
+    eventually(lambda: "permission denied" in first.troubles() and first.api("/v1/quorum")["status"] == "quorate")
+    consistently(lambda: state(first) == "unknown" and first.api("/v1/quorum")["status"] == "quorate", 10)
+    assert "permission denied" in first.run("chronik-agent health --for vote").stderr
+
+    first.write("/etc/hooks/members", "#!/bin/sh\nexit 1\n", 0o755)
+    eventually(lambda: state(first) == "down" and first.api("/v1/quorum")["voters_alive"] == 2)
+    first.path("/etc/hooks/members").unlink()
+    eventually(lambda: state(first) == "unknown" and first.api("/v1/quorum")["voters_alive"] == 3)
+
+
+def test_voter_without_a_leader_is_not_healthy(new_cluster):
+    cluster = new_cluster("etcd")
+    host, *_ = cluster.bootstrap()
+    host.network(up=False)
+    eventually(lambda: "the server has no leader" in host.run("chronik-agent health --for vote").stderr)
+    host.network(up=True)
+    cluster.wait_for_voters()
