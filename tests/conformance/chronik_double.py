@@ -1,4 +1,4 @@
-"""A test double for the admin API of chronik-server 2.10.4, with replies that follow its source.
+"""A test double for the admin API of chronik-server 2.10.4, built from replies observed from that version.
 
 It has no Raft and no Kafka. Like the real server, it takes its voters from the configuration file at each start.
 Files in the directory $DOUBLE control it:

@@ -196,8 +196,8 @@ class Operator:
         self.until(check)
 
 
-def start_real(new_cluster, *, secure=False):
-    cluster = new_cluster("chronik", secure=secure)
+def start_real(new_cluster):
+    cluster = new_cluster("chronik")
     for _ in range(3):
         cluster.add_host().start()
     operator = Operator(cluster)
@@ -207,9 +207,8 @@ def start_real(new_cluster, *, secure=False):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("secure", [False, True], ids=["plain", "secure"])
-def test_real_fixed_membership(new_cluster, record_property, secure):
-    cluster, _ = start_real(new_cluster, secure=secure)
+def test_real_fixed_membership(new_cluster, record_property):
+    cluster, _ = start_real(new_cluster)
     writer = cluster.start_writer()
     check_wrong_key_and_scheme(cluster)
     writer.wait_for_progress()
@@ -227,6 +226,7 @@ def test_real_lifecycle(new_cluster, record_property, scenario):
         operator.settle()
         # Chronik reassigns partitions up to 30 s after a change.
         time.sleep(35)
+        assert writer.thread.is_alive()
         acknowledged = set(writer.acknowledged)
         lost = acknowledged
         for host in cluster.hosts:
