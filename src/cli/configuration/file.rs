@@ -35,12 +35,16 @@ impl Rendered {
             let mut file =
                 fs::File::options().write(true).create(true).truncate(true).mode(mode).open(&self.path)?;
             let found = file.metadata()?;
-            if self.is_private && found.is_file() && (is_new || found.mode() & 0o004 != 0) {
-                file.set_permissions(fs::Permissions::from_mode(mode))?;
-                if found.uid() == 0 {
-                    // A server that drops root must still read it. This fails in a user namespace that lacks the owner.
-                    let owner = fs::metadata(dir)?;
-                    fchown(&file, Some(owner.uid()), Some(owner.gid())).ok();
+            if self.is_private && found.is_file() {
+                // Both steps are best effort: a failure must not leave the file truncated.
+                if is_new && found.uid() == 0 {
+                    // A server that drops root must still read it.
+                    fs::metadata(dir)
+                        .and_then(|owner| fchown(&file, Some(owner.uid()), Some(owner.gid())))
+                        .ok();
+                } else if found.uid() != 0 {
+                    // An existing file of root's keeps its mode, because the server may rely on it being world-readable.
+                    file.set_permissions(fs::Permissions::from_mode(found.mode() & !0o007)).ok();
                 }
             }
             file.write_all(self.text.as_bytes())?;

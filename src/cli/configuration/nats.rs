@@ -79,7 +79,11 @@ fn check(start: &Start<'_>, file: &Outline, generated: &Outline) -> Result<(), E
     let client = get(&["p", "port"], &["port", "listen"]);
     for (endpoint, listen) in [("nats-route", &route), ("nats", &client)] {
         let port = start.value(&format!("port(endpoint(node, '{endpoint}'))"))?;
-        listen.iter().try_for_each(|listen| listen.require_port(endpoint, &port))?;
+        // A server with data has already worked with these ports, for example behind a port mapping.
+        listen
+            .iter()
+            .filter(|_| !start.has_data)
+            .try_for_each(|listen| listen.require_port(endpoint, &port))?;
     }
     // NATS applies `host` and `listen` in random order.
     let listen = file.get(&["listen"]).map(|listen| listen.value).unwrap_or_default();

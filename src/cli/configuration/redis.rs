@@ -30,7 +30,11 @@ pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
     if own.includes_generated {
         return check(start, &own, &generated);
     }
-    let Some(file) = named.filter(|_| !start.is_kept || start.text.contains(MERGED)) else {
+    if named.is_some() && start.is_kept && !start.text.contains(MERGED) {
+        // Redis got its data while running from the user's file, so that file records its role.
+        return check(start, &own, &generated);
+    }
+    let Some(file) = named else {
         let path = start.path.display();
         let cause = format!("Redis would not read {path}, which holds its replication role");
         return Err(refuse(cause, "make that file its first argument, and put your settings there"));
@@ -84,7 +88,9 @@ fn check(start: &Start<'_>, own: &Directives, generated: &Directives) -> Result<
         return Err(master.overrides_membership());
     }
     let port = start.value("port(endpoint(node, 'redis'))")?;
-    if own.get("tls-port").or(generated.get("tls-port")).is_none_or(|tls| tls.value != port) {
+    if !start.has_data
+        && own.get("tls-port").or(generated.get("tls-port")).is_none_or(|tls| tls.value != port)
+    {
         own.get("port").map_or(Ok(()), |own| own.require_port("redis", &port))?;
     }
     for key in ["requirepass", "masterauth"] {

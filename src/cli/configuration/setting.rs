@@ -36,11 +36,13 @@ impl Setting {
 
     /// Refuses any port but the one that the agent announces as `endpoint`.
     pub(super) fn require_port(&self, endpoint: &str, port: &str) -> Result<(), ExecError> {
-        if !self.is_literal() || split_address(&self.value).1 == port {
+        // Only the port is shown, because a URL may hold credentials.
+        let found = split_address(self.value.rsplit('@').next().unwrap_or_default()).1;
+        if !self.is_literal() || found == port {
             return Ok(());
         }
         let fix = format!("remove the setting, or start the agent with --endpoint {endpoint}=:PORT");
-        Err(refuse(format!("{self}, but the agent announces port {port}"), &fix))
+        Err(refuse(format!("{} has port {found}, but the agent announces port {port}", self.origin), &fix))
     }
 
     /// Refuses any secret but `expected`, without showing either.

@@ -117,6 +117,7 @@ fn nats_reads_both_files() {
         (file, "include own", "~/own is nested too deeply"),
         ("nats-server -sd /other", "", "-sd"),
         ("nats-server --routes nats://x:1", "", "--routes"),
+        ("nats-server --cluster nats://u:secret@x:1", "", "--cluster has port 1, but"),
         ("nats-server -p 4333", "", "-p"),
         ("sh -c nats-server", "", "the shell script"),
     ]);
@@ -145,6 +146,8 @@ fn redis_starts_from_a_merged_file_that_it_then_owns() {
     assert_eq!(host.start(file, "maxmemory 2gb"), "redis-server ~/data/redis.conf");
     assert_eq!(host.read("data/redis.conf"), merged);
     host.refuses(&[("redis-server ~/own --replicaof x 1", "", "--replicaof")]);
+    fs::write(host.dir.join("data/redis.conf"), "appendonly yes").unwrap();
+    assert_eq!(host.start(file, "port 7000"), file, "a server that predates merging keeps its own file");
 }
 
 #[test]
@@ -165,6 +168,10 @@ fn zookeeper_starts_from_a_merged_file() {
     ]);
     host.has_data = true;
     assert_eq!(host.start(file, "dataDir=~/data\nserver.1=x:1:2"), file);
+    let own = "dataLogDir=~/log\nserver.1=x:1:2";
+    host.refuses(&[(file, own, "`dataLogDir` in ~/own")]);
+    fs::create_dir_all(host.dir.join("log/version-2")).unwrap();
+    assert_eq!(host.start(file, own), file);
 }
 
 #[test]

@@ -5,7 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{setting::Setting, start::Start};
+use super::{
+    setting::{Setting, refuse},
+    start::Start,
+};
 use crate::cli::error::ExecError;
 
 pub(super) const PROGRAMS: &[&str] = &["org.apache.zookeeper.server.quorum.QuorumPeerMain", "zkServer.sh"];
@@ -15,6 +18,7 @@ const COMMANDS: &str = "4lw.commands.whitelist";
 pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
     let generated = properties(start.path, &start.text);
     generated.get("dataDir").map_or(Ok(()), |dir| start.check_data_dir(dir))?;
+    check_log_dir(start, &generated)?;
     let Some((word, file)) = named_file(start) else { return start.pass_file(None) };
     if start.is_generated(&file) || word.contains('$') || start.launch.is_in_container() {
         return Ok(());
@@ -26,7 +30,7 @@ pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
     if let Some((_, members)) = own.iter().find(|(key, _)| is_membership(key)) {
         // With data, this is a member of a cluster that predates the agents.
         return if start.has_data && !start.filler.recovers() {
-            Ok(())
+            check_log_dir(start, &own)
         } else {
             Err(members.overrides_membership())
         };
@@ -35,6 +39,18 @@ pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
         start.text = merge(start, generated, own)?;
     }
     start.use_copy_of(&word)
+}
+
+/// Refuses to resume from snapshots alone: the server would vote without writes that it has acknowledged.
+fn check_log_dir(start: &Start<'_>, properties: &Properties) -> Result<(), ExecError> {
+    let applies = start.has_data && !start.filler.recovers() && !start.launch.is_in_container();
+    match properties.get("dataLogDir") {
+        Some(dir) if applies && !Path::new(&dir.value).join("version-2").is_dir() => Err(refuse(
+            format!("{dir}, which has no transaction log although the server has data"),
+            "mount that disk, or move the data directory aside and replace this voter",
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// The argument that names a configuration file, and that file.
