@@ -100,6 +100,10 @@ impl Redis {
             Err(error) => return alone(&format!("the local Sentinel at {error}")),
         };
         let address = &monitor.master.address;
+        if self.handover.is_pending() && address == me && !monitor.master.is_failing_over {
+            // Sentinel has aborted the failover.
+            self.handover.unpause(&self.server).await?;
+        }
         let master = self.agreed_master(me, &local, address).await?;
         let up: BTreeSet<&String> =
             master.iter().flat_map(|info| info.streaming().chain([address])).collect();

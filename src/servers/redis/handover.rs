@@ -64,7 +64,8 @@ impl Handover {
         server.ask(&["CONFIG", "REWRITE"]).await.map(drop)
     }
 
-    async fn unpause(&self, server: &Port) -> Result<(), AskError> {
+    /// Ends the handover and resumes writes.
+    pub(super) async fn unpause(&self, server: &Port) -> Result<(), AskError> {
         self.is_pending.store(false, Ordering::Relaxed);
         server.ask(&["CLIENT", "UNPAUSE"]).await.map(drop)
     }
