@@ -83,7 +83,7 @@ pub(super) async fn leave(args: LeaveArgs, output: &mut Output<'_>) -> Result<Ou
 pub struct HealthArgs {
     #[command(flatten)]
     at: At,
-    /// Also check the local server. Use this to pace a rolling change, not as a liveness probe
+    /// Also check the local server. Use this for readiness or to pace a rolling change, not as a liveness probe
     #[arg(long = "for", value_enum)]
     what: Option<Healthy>,
 }
@@ -91,14 +91,16 @@ pub struct HealthArgs {
 /// A condition of health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Healthy {
-    /// The local server votes in the expected cluster, has a leader, and replication is complete.
+    /// The local server votes in the expected cluster and has a leader.
     Vote,
+    /// In addition, all replicas have caught up, so the next host may be stopped.
+    Replicated,
 }
 
 pub(super) async fn health(args: HealthArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
-    if args.what == Some(Healthy::Vote) {
-        return votes(&client, output).await;
+    if let Some(what) = args.what {
+        return votes(&client, what, output).await;
     }
     let answer = client.get("/livez", Duration::ZERO).await?;
     output.out.write_all(&answer.body)?;
@@ -106,7 +108,7 @@ pub(super) async fn health(args: HealthArgs, output: &mut Output<'_>) -> Result<
 }
 
 /// Checks that the local server is a voter and, if the agent has a driver, that it is healthy.
-async fn votes(client: &Client, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+async fn votes(client: &Client, what: Healthy, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let known = client.known().await?;
     let info: api::Info = client.read_now("/v1/info").await?;
     let mut problems = Vec::new();
@@ -115,7 +117,7 @@ async fn votes(client: &Client, output: &mut Output<'_>) -> Result<Outcome, CliE
             .push("it does not vote: see `chronik-agent bootstrap` and `chronik-agent voters`".to_owned());
     }
     if info.config.server.is_some() {
-        problems.extend(server_problem(client.read_now("/v1/voters").await?));
+        problems.extend(server_problem(client.read_now("/v1/voters").await?, what));
     }
     if problems.is_empty() {
         writeln!(output.out, "it votes")?;
@@ -126,7 +128,7 @@ async fn votes(client: &Client, output: &mut Output<'_>) -> Result<Outcome, CliE
 }
 
 /// The reason why the local server is not a healthy member, if there is one.
-fn server_problem(response: api::voters::VotersResponse) -> Option<String> {
+fn server_problem(response: api::voters::VotersResponse, what: Healthy) -> Option<String> {
     let voters = &response.voters;
     if !voters.answers || response.state == Some(LocalServerState::WrongCluster) {
         let cause = response.troubles.join("; ");
@@ -140,5 +142,8 @@ fn server_problem(response: api::voters::VotersResponse) -> Option<String> {
     if voters.leader.is_none() && !matches!(voters.server.parse(), Ok(ServerFlag::Hooks(_))) {
         return Some("the server has no leader: check that it can reach a majority of the voters".to_owned());
     }
-    response.replication_pending.map(|detail| format!("replication is not complete: {detail}"))
+    response
+        .replication_pending
+        .filter(|_| what == Healthy::Replicated)
+        .map(|detail| format!("replication is not complete: {detail}"))
 }

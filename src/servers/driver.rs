@@ -123,7 +123,7 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// Checks, without changing anything, whether the application data has all of its replicas. Returns within four seconds.
     ///
     /// A running member is removed only if the leader's agent gets [`Replication::Complete`]; an error counts as incomplete.
-    /// `health --for vote` uses each agent's own result. The default suits servers whose voters all hold all the data.
+    /// `health --for replicated` uses each agent's own result. The default suits servers whose voters all hold all the data.
     fn replication<'a>(&'a self, _: &'a Answer) -> BoxFuture<'a, Result<Replication, AskError>> {
         Box::pin(std::future::ready(Ok(Replication::Complete)))
     }

@@ -107,7 +107,7 @@ class Cluster:
             voters = host.api("/v1/voters")
             members = sorted((member["name"], member["votes"], member["up"]) for member in voters["members"])
             assert members == expected and voters["leader"], f"{host}: {voters}"
-            host.check("chronik-agent health --for vote")
+            host.check("chronik-agent health --for replicated")
 
         eventually(lambda: [check(host) for host in hosts])
 

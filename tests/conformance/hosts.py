@@ -163,7 +163,8 @@ class Host:
         return json.loads(self.check(f"curl -sS --fail-with-body -m 20 {shlex.quote('http://127.0.0.1:7947' + path)}"))
 
     def votes(self):
-        return self.run("chronik-agent health --for vote").ok
+        """True if the server is a healthy voter and replication is complete."""
+        return self.run("chronik-agent health --for replicated").ok
 
     def reasons(self):
         """The reason codes of the bootstrap decision."""

@@ -323,17 +323,6 @@ impl Host {
     }
 }
 
-/// Ends these servers, and starts them again once their agents know of it.
-#[track_caller]
-pub(super) fn start_again<'a>(hosts: impl IntoIterator<Item = &'a mut Host>, end: fn(&mut Host)) {
-    let mut hosts: Vec<&mut Host> = hosts.into_iter().collect();
-    hosts.iter_mut().for_each(|host| end(host));
-    for host in &hosts {
-        wait_until(&host.agent, "/v1/voters", |answer| answer["answers"] == false);
-    }
-    hosts.into_iter().for_each(Host::exec);
-}
-
 impl Drop for Host {
     fn drop(&mut self) {
         self.kill_groups();
