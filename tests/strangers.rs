@@ -153,7 +153,11 @@ fn no_stranger_keeps_a_server_of_a_running_cluster_from_its_restart() {
             agents.iter_mut().for_each(Agent::restart);
         }
         for (at, agent) in agents.iter().enumerate() {
-            let answer = attest(agent, at);
+            let mut answer = attest(agent, at);
+            if restarted {
+                // The rollback guard first needs answers from the other voters' agents.
+                answer = wait_until(agent, LOOK, |answer| answer["decision"] != "wait");
+            }
             assert_eq!(
                 (&answer["decision"], answer["voters"].as_array().unwrap().len()),
                 (&json!("resume"), 3),

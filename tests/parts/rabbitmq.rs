@@ -30,7 +30,9 @@ fn site(more: &[&str]) -> Site {
 fn start(host: &mut Host) {
     let names = TcpListener::bind(("127.0.0.1", 0)).unwrap().local_addr().unwrap().port();
     let addr = host.addr.replace('.', ",");
-    let erlang = format!("-start_epmd false -erl_epmd_port 25672 -kernel inet_dist_use_interface {{{addr}}}");
+    let erlang = format!(
+        "+S 1:1 +SDcpu 1:1 -start_epmd false -erl_epmd_port 25672 -kernel inet_dist_use_interface {{{addr}}}"
+    );
     let home = host.agent.dir.0.display().to_string();
     host.set("HOME", &home);
     host.set("RABBITMQ_LOG_BASE", &home);

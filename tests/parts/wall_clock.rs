@@ -142,7 +142,8 @@ fn the_api_and_the_cli_work_before_1970_and_after_9999() {
         [("FAKETIME=@1969-12-01 00:00:00", "1970-01-01T"), ("FAKETIME=+8100y", "9999-12-30T")]
     {
         let wrapper = ["env", &preload, clock, "FAKETIME_DONT_FAKE_MONOTONIC=1"];
-        let mut agent = Agent::launch_by(&wrapper, Dir::new(), &["--bootstrap-expect", "3"]);
+        let mut agent =
+            Agent::launch_by(&wrapper, Dir::new(), &["--bind", "127.0.0.1:0", "--bootstrap-expect", "3"]);
         for path in ["/livez", "/metrics", "/v1/members", "/v1/bootstrap", "/v1/discovery"] {
             assert_eq!(agent.get(path).status(), 200, "{clock}: {path}");
         }

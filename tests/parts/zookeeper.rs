@@ -12,14 +12,23 @@ use super::{
     need,
     site::{Host, Site, Writer},
 };
-use crate::{awaiting::within, cluster, founding_api::LOOK, running::run};
+use crate::{
+    awaiting::within,
+    cluster,
+    founding_api::{LOOK, wait_until},
+    running::run,
+};
 
 fn site(more: &[&str]) -> Site {
     need(&[("java", "default-jre-headless")]);
     let jar = "/usr/share/java/zookeeper.jar";
     assert!(Path::new(jar).exists(), "missing here: {jar} (zookeeper on Debian)");
-    let places =
-        &[("--server zookeeper", "--server zookeeper=ADDR:2181"), ("/var/lib/zookeeper", "DIR/data")];
+    let places = &[
+        ("--server zookeeper", "--server zookeeper=ADDR:2181"),
+        ("/var/lib/zookeeper", "DIR/data"),
+        // Several servers share each core here.
+        ("-- java", "-- java -Xmx128m -XX:TieredStopAtLevel=1 -XX:+UseSerialGC"),
+    ];
     Site::of(include_str!("../../docs/servers/zookeeper.md"), places, more)
 }
 
@@ -109,9 +118,9 @@ fn check(writer: Writer<String>, host: &Host) -> usize {
     acknowledged.len()
 }
 
-/// The number of the server here.
+/// Waits until the local agent knows its server's number, and returns it.
 fn number(host: &Host) -> Option<u64> {
-    host.agent.get(LOOK).json()["me"]["ordinal"].as_u64()
+    wait_until(&host.agent, LOOK, |answer| answer["me"]["ordinal"].is_u64())["me"]["ordinal"].as_u64()
 }
 
 #[test]

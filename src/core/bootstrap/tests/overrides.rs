@@ -33,7 +33,7 @@ fn an_override_replaces_what_is_not_established() {
     member.hear(1, founded(&one));
     member.machine.established(&report(one.id(), 1, &[]), member.now).unwrap();
     member.drain();
-    assert_eq!(refused(&mut member, &[0]), Err(OverrideRefused::Established(one.id())));
+    assert_eq!(refused(&mut member, &[2]), Err(OverrideRefused::Established(one.id())));
     member.hear(1, known(&host));
     assert_eq!(member.decision(), "resume", "it goes on, and does not accept the other one");
     let mut begun = Host::knowing(config(3), &one);
