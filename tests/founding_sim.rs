@@ -210,8 +210,10 @@ impl Campaign {
         self.note("peace");
         self.run(Duration::from_secs(30))?;
         let waiting = |node: &Node| {
-            // A server that lost its data is told so, and waits for an operator.
-            self.world.word(*node) == "wait" && self.world.codes(*node) != ["server_state_lost"]
+            // A server that lost its data is told so, and waits for an operator. So does one whose cluster has no majority.
+            self.world.word(*node) == "wait"
+                && self.world.codes(*node) != ["server_state_lost"]
+                && !self.world.lacks_majority(*node)
         };
         if self.nodes.iter().any(waiting) {
             let problem = format!("undecided after 30 s of peace:\n{}", self.world.describe());

@@ -372,7 +372,8 @@ mod tests {
             "server_name: \"box-1\"",
             "listen: \"0.0.0.0:4222\"",
             "jetstream { store_dir: \"/data\" }",
-            "accounts { $SYS { users: [ { nkey: \"UABC\" } ] } }",
+            "CHRONIK_AGENT_USER: \"UABC\"",
+            "accounts { $SYS { users: [ { nkey: $CHRONIK_AGENT_USER } ] } }",
             "  name: \"c1\"",
             "    \"nats://10.0.0.1:6222\"\n    \"nats://10.0.0.2:6222\"\n  ]",
         ] {

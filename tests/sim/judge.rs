@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_agent::{
-    bootstrap::{ClusterId, Decision, Founder, FoundingRecord, NodeRecord, Reason},
+    bootstrap::{ClusterId, Decision, Founder, FoundingRecord, NodeRecord, Reason, Status},
     node::NodeId,
 };
 
@@ -21,13 +21,17 @@ pub(crate) struct Judge {
 }
 
 impl Judge {
-    pub(super) fn check_decision(&mut self, who: NodeId, decision: &Decision) {
+    pub(super) fn check_decision(&mut self, who: NodeId, status: &Status) {
+        let decision = &status.decision;
         match decision {
             Decision::Wait { reasons } => {
                 let is_lost = |reason: &Reason| {
                     matches!(reason, Reason::ServerStateLost { .. } | Reason::StateLostUnseen { .. })
                 };
-                let taken_back = !reasons.iter().any(is_lost);
+                // The rollback guard delays the decision after a restart, but the agent must still know the same cluster.
+                let is_delayed = (is_guarded(reasons) || *reasons == [Reason::Saving])
+                    && status.cluster.as_ref().is_some_and(|cluster| self.clusters.contains(&cluster.id));
+                let taken_back = !is_delayed && !reasons.iter().any(is_lost);
                 if taken_back && self.decided.contains(&who) {
                     self.violations.push(format!("{who} forgot what it was told: {reasons:?}"));
                 }
@@ -76,4 +80,9 @@ impl Judge {
             self.violations.push(format!("{} forgot {what}", was.node_id()));
         }
     }
+}
+
+/// True if the rollback guard is waiting for other agents.
+pub(super) fn is_guarded(reasons: &[Reason]) -> bool {
+    matches!(reasons, [Reason::NotAdmitted { why, .. }] if why.contains("reverted to a snapshot"))
 }

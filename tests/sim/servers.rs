@@ -228,6 +228,14 @@ impl World {
         }
     }
 
+    /// True if the rollback guard holds this server back, and no majority of the voters' agents is running.
+    pub(crate) fn lacks_majority(&self, node: Node) -> bool {
+        let Some(cluster) = &self.machine(node).founding().cluster else { return false };
+        let running = (0..self.hosts.len())
+            .filter(|other| self.runs(*other) && cluster.has_voter(self.record(*other).founding.node_id()));
+        super::judge::is_guarded(self.reasons(node)) && 2 * running.count() <= cluster.voters.len()
+    }
+
     /// The codes of the reasons to wait.
     pub(crate) fn codes(&self, node: Node) -> Vec<&'static str> {
         self.reasons(node).iter().map(Reason::code).collect()
@@ -310,7 +318,7 @@ impl World {
         let id = self.hosts[node].disk.as_ref().map(|disk| disk.founding.node_id());
         if let (Some(Process::Whole(machine)), Some(id)) = (&self.hosts[node].process, id) {
             let index = machine.founding().index + machine.quorum().index;
-            self.judge.check_decision(id, &machine.founding().decision);
+            self.judge.check_decision(id, machine.founding());
             let seen = &mut self.hosts[node].decided_index;
             self.history.version += u64::from(*seen != index);
             *seen = index;

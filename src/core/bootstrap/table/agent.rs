@@ -124,6 +124,7 @@ impl Agent {
     /// Records are never rolled back in this model, so the guard could only delay steps. It has its own model.
     fn skip_rollback_guard(&mut self) {
         self.machine.guard.waive(PROOF.id());
+        self.machine.guard.note_durable();
     }
 
     /// The agent while a server waits beside it that has just said so, in the midst of its look.
