@@ -53,6 +53,14 @@ def new_cluster(request):
         yield create
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items):
+    # Erlang and Java servers need a whole core to start, so their tests run one at a time.
+    for item in items:
+        if "rabbitmq" in item.nodeid or "zookeeper" in item.nodeid:
+            item.add_marker(pytest.mark.xdist_group("heavy"))
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item):
     report = yield

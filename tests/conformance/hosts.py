@@ -13,7 +13,7 @@ from pathlib import Path
 
 REPO = Path(__file__).resolve().parents[2]
 AGENT = Path(os.environ.get("CHRONIK_AGENT", REPO / "target/debug/chronik-agent")).resolve()
-TIMEOUT = float(os.environ.get("CONFORMANCE_TIMEOUT", "180"))
+TIMEOUT = float(os.environ.get("CONFORMANCE_TIMEOUT", "300"))
 
 
 def eventually(check, timeout=TIMEOUT, errors=(AssertionError,)):

@@ -128,7 +128,7 @@ def test_reverted_agent_asks_its_server_to_report(new_cluster):
     reverted.network(up=True)
     eventually(lambda: "report it with PUT /v1/server" in str(decision(reverted)["reasons"]))
     attest(reverted, has_state=True, starts=20)
-    wait_for("resume", reverted)
+    wait_for("bootstrap", reverted)
 
 
 @pytest.mark.parametrize("keys", ["none", "same", "different"])

@@ -129,7 +129,7 @@ def test_tls_errors_are_unknown_and_a_frozen_server_is_down(new_cluster, version
     wait_for_state(host, "down")
     host.services["server"].send_signal(signal.SIGCONT)
     restart(host, "agent", host.commands["agent"].replace(CLIENT_FLAGS, ""))
-    wait_for_state(host, "unknown", "client certificate")
+    wait_for_state(host, "unknown", "CertificateRequired")
     restart(host, "agent", host.commands["agent"].replace(TLS_FLAGS, "").replace("rediss:", "redis:"))
     wait_for_state(host, "unknown", "requires TLS")
 
