@@ -99,7 +99,7 @@ impl Etcd {
                 self.submit(REMOVE, &request(member, vec![])?).await?;
                 let problem = "removed the learner, because this etcd version cannot change its address without marking it \
                                as a voter; empty its data directory to let it rejoin";
-                tracing::warn!(member, address, "{problem}");
+                tracing::warn!(member, address, problem, "cannot change the address of a learner");
                 Err(self.refusal(problem))
             }
         }

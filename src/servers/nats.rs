@@ -57,7 +57,7 @@ const ABILITY: admission::Kind =
     admission::Kind { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
 /// Timeout for the handshake and for each request.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
-/// How long to wait for all servers to answer a broadcast, which takes one round trip.
+/// Time to wait for all servers to answer a broadcast, which takes one round trip.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time that followers get to reach the position their leader reported: several round trips and a disk write.
 const CATCH_UP_TIME: Duration = Duration::from_millis(200);

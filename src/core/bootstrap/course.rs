@@ -268,7 +268,11 @@ impl Bootstrap {
     /// Removes from the last refused ballot the seeds that no longer count here, such as agents of another cluster. The next
     /// ballot asks the acceptors again, and they refuse it if they still count too many.
     fn review_refusal(&mut self) {
-        self.once_silent.extend(self.situation.sightings().unanswered_seeds.keys());
+        // This runs for every input, with up to thousands of seeds. Both lists are sorted, so one pass finds out if any is new.
+        let (silent, mut known) = (&self.situation.sightings().unanswered_seeds, self.once_silent.iter());
+        if !silent.keys().all(|seed| known.any(|known| known == seed)) {
+            self.once_silent.extend(silent.keys());
+        }
         self.agreement.review_refusal(&self.once_silent, &self.situation.participation());
     }
 

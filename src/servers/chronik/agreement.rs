@@ -29,7 +29,7 @@ pub(super) enum Peer {
     Unknown(String),
 }
 
-/// What the agent has observed of the members. Pass every local reply to `handle_local` and every probe to `handle_peers`.
+/// The agent's observations of the members. Pass every local reply to `handle_local` and every probe to `handle_peers`.
 #[derive(Debug, Default)]
 pub(super) struct Agreement {
     local: View,

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::servers::{driver::Fault, lines::Lines, tls::TlsFiles, url::Url};
 
-/// How long to wait for a plain `INFO` before also trying to speak first. A healthy server sends it as soon as it accepts.
+/// Time to wait for a plain `INFO` before also trying to speak first. A healthy server sends it as soon as it accepts.
 const SPEAK_FIRST_AFTER: Duration = Duration::from_millis(250);
 
 /// The server's `INFO` line.

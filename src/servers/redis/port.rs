@@ -102,13 +102,12 @@ impl Port {
             Ok(Err(fault)) => fault,
             Err(_) => Fault::Silent(REQUEST_TIMEOUT),
         };
-        Err(self.fault(match tls::diagnose(&self.url, &self.tls, fault).await {
+        let mut fault = tls::diagnose(&self.url, &self.tls, fault).await;
+        if let Fault::Broken(cause) = &fault {
             // Something accepted two connections, so this is no evidence of a failure.
-            Fault::Broken(cause) => {
-                Fault::not_understood(format!("the port closes connections without a reply: {cause}"))
-            }
-            fault => fault,
-        }))
+            fault = Fault::not_understood(format!("the port closes connections without a reply: {cause}"));
+        }
+        Err(self.fault(fault))
     }
 
     async fn connect(&self) -> Result<Lines, Fault> {
