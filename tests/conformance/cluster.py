@@ -120,13 +120,14 @@ class Cluster:
 
         return eventually(find)
 
-    def certificate(self, name, authority="ca", subject=None, host=None):
-        """Returns the paths of a CA, a new certificate and its key. It is valid for loopback and for `host`."""
+    def certificate(self, name, authority="ca", subject=None, host=None, aliases=()):
+        """Returns the paths of a CA, a new certificate and its key. It is valid for loopback, `host` and `aliases`."""
         ca, own = self.dir / authority, self.dir / f"{name}-{host or 'client'}"
         new = "openssl req -x509 -days 2 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256"
         if not ca.with_suffix(".pem").exists():
             shell(f"{new} -subj /CN={authority} -addext keyUsage=keyCertSign -keyout {ca}.key -out {ca}.pem")
         names = "DNS:localhost,IP:127.0.0.1" + (f",DNS:{host.name},IP:{host.ip}" if host else "")
+        names += "".join(f",DNS:{alias}" for alias in aliases)
         shell(
             f"{new} -subj {subject or '/CN=' + name} -CA {ca}.pem -CAkey {ca}.key -keyout {own}.key -out {own}.pem "
             f"-addext subjectAltName={names} -addext basicConstraints=CA:FALSE "

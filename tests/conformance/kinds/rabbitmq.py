@@ -4,6 +4,7 @@ import base64
 import json
 import shlex
 import ssl
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from pika.exceptions import AMQPError
 PAGE = "docs/servers/rabbitmq.md"
 # Queue names are data, whatever characters they contain.
 QUEUES = [("/", "numbers", "quorum"), ("tenant", 'it\'s a "stream" é.*', "stream")]
+CONFIRM_TIMEOUT = 15
 FRUGAL = "+S 1:1 +SDcpu 1:1 +sbwt none +sbwtdcpu none +sbwtdio none"
 INTER_NODE_TLS = "-proto_dist inet_tls -ssl_dist_optfile /etc/rabbitmq/inter-node.config"
 # `rabbitmqctl list_queues` needs the other nodes to connect back to the tool, whose host name is not fully qualified.
@@ -32,7 +34,7 @@ class Server(Kind):
 
     def __init__(self, cluster):
         super().__init__(cluster)
-        self.channels, self.tls = {}, None
+        self.channels, self.tls, self.publishers = {}, None, ThreadPoolExecutor(max_workers=32)
         if self.secure:
             ca, certificate, key = cluster.certificate("app")
             self.tls = ssl.create_default_context(cafile=ca)
@@ -57,7 +59,9 @@ class Server(Kind):
         }
         host.write("/etc/rabbitmq/conf.d/test.conf", "net_ticktime = 15\n")
         if self.secure:
-            files = self.cluster.certificate("node", host=host)
+            # Erlang 25 looks for the address in a node name among the certificate's DNS names.
+            aliases = [host.ip] if self.cluster.version.source == "system" else []
+            files = self.cluster.certificate("node", host=host, aliases=aliases)
             for name, source in zip(("ca.pem", "node.pem", "node.key"), files, strict=True):
                 host.write(f"/etc/rabbitmq/{name}", Path(source).read_text(), 0o600)
             host.write("/etc/rabbitmq/conf.d/tls.conf", documented(PAGE, self.secure_heading, "ini"))
@@ -106,7 +110,8 @@ class Server(Kind):
         for vhost, name, _ in QUEUES:
             # A channel is reused only after a success.
             channel = self.channels.pop((host, vhost), None) or self.channel(host, vhost)
-            self.publish(channel, name, number)
+            # RabbitMQ 3.10 can drop a confirm when a stream restarts, and pika would wait for it indefinitely.
+            self.publishers.submit(self.publish, channel, name, number).result(CONFIRM_TIMEOUT)
             self.channels[host, vhost] = channel
 
     def messages(self, host, vhost, name, queue_type):
