@@ -56,7 +56,7 @@ use crate::config::Options;
 #[derive(Debug, Parser)]
 #[command(
     name = "chronik-agent",
-    version,
+    version = env!("VERSION_WITH_COMMIT"),
     args_conflicts_with_subcommands = true,
     after_help = "Every flag has an environment variable (CHRONIK_AGENT_ and its name in capitals, with _ for -) and a \
                   key of its name in the file of --config. A flag wins over the environment, both over the file.\n\n\

@@ -28,7 +28,8 @@ fn wrong_usage_is_64_and_help_is_not() {
         "a flag of the agent means nothing to its client"
     );
     assert_eq!(run(["--help"]).code, 0);
-    assert_eq!(run(["--version"]).out, format!("chronik-agent {}\n", env!("CARGO_PKG_VERSION")));
+    assert_eq!(run(["--version"]).out, format!("chronik-agent {}\n", env!("VERSION_WITH_COMMIT")));
+    assert_eq!(run(["-V"]).out.split_whitespace().nth(1), Some(env!("CARGO_PKG_VERSION")));
 }
 
 #[test]

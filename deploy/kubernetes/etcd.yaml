@@ -40,7 +40,7 @@ spec:
       initContainers:
         # Beside the server for as long as that lives, since it is restarted always.
         - name: agent
-          image: localhost/chronik-agent:0.1.0
+          image: localhost/chronik-agent:0.2.0
           restartPolicy: Always
           env:
             - {name: CHRONIK_AGENT_NODE_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}

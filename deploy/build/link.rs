@@ -1,12 +1,14 @@
-//! The build script: a release is linked with the functions side by side that a running agent uses (`order.ld`). They are a quarter of the
-//! code, but the kernel maps at least 64 KiB around each: strewn over the program, they make nearly all of it resident.
-#![expect(clippy::disallowed_methods, reason = "cargo tells a build script everything by the environment")]
+//! Function order of a release build. `order.ld` groups the functions that a running agent uses. They are a quarter of the code, but
+//! the kernel maps at least 64 KiB around each, so scattered over the program they would make nearly all of it resident.
 
 use std::{env, fs, path::PathBuf, process::Command};
 
+use crate::variable;
+
 const ORDER: &str = "deploy/link/order.ld";
 
-fn main() {
+/// Passes the linker script to the linker of a release build, if that linker supports it.
+pub(crate) fn order_functions() {
     println!("cargo::rerun-if-changed={ORDER}");
     if variable("PROFILE") != "release" {
         return;
@@ -32,8 +34,4 @@ fn links_with(argument: &str) -> bool {
         .args(env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")))
         .arg(format!("-Clink-arg={argument}"));
     fs::write(&source, "fn main() {}").is_ok() && rustc.output().is_ok_and(|ran| ran.status.success())
-}
-
-fn variable(name: &str) -> String {
-    env::var(name).unwrap_or_default()
 }
