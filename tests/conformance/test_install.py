@@ -1,0 +1,237 @@
+"""Installation outside the checkout: from the packaged crates, from a git URL and from the Debian package."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import tarfile
+import tomllib
+from pathlib import Path
+
+import pytest
+from cluster import documented
+from hosts import AGENT, REPO, shell
+
+VERSION = tomllib.loads((REPO / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+LIBRARIES = ("chronik-core", "chronik-providers")
+# Not the main target directory, where `cargo install` would replace the binary that other tests are running.
+BUILD_DIR = REPO / os.environ.get("CARGO_TARGET_DIR", "target") / "install"
+GUIDE = "docs/how-to/install.md"
+CONFIG = "/etc/chronik-agent.toml"
+UNIT = "/usr/lib/systemd/system/chronik-agent.service"
+KEY = "/etc/chronik-agent/key"
+
+
+def run(*command, cwd=REPO, **env):
+    result = subprocess.run(command, cwd=cwd, env=os.environ | env, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, f"{command}: {result.stdout}{result.stderr}"
+    return result.stdout.strip()
+
+
+@pytest.fixture
+def crates(tmp_path):
+    """Packages the workspace and returns the directory of each unpacked crate."""
+    run("cargo", "package", "--workspace", "--locked", "--no-verify", "--allow-dirty", "--target-dir", tmp_path)
+    for crate in tmp_path.glob("package/*.crate"):
+        with tarfile.open(crate) as archive:
+            archive.extractall(tmp_path, filter="data")
+    return {name: tmp_path / f"{name}-{VERSION}" for name in ("chronik-agent", *LIBRARIES)}
+
+
+def test_crates_hold_their_sources_and_licences_and_no_test_suites(crates):
+    def packaged(source):
+        if source.startswith("src/core/"):
+            return crates["chronik-core"] / source.removeprefix("src/core/")
+        if source.startswith("providers/"):
+            return crates["chronik-providers"] / source.removeprefix("providers/")
+        return crates["chronik-agent"] / source
+
+    sources = run("git", "ls-files", "src", "providers/src", "deploy/build", "deploy/link").splitlines()
+    assert [source for source in sources if not packaged(source).is_file()] == []
+    for crate in crates.values():
+        for licence in ("LICENSE-MIT", "LICENSE-APACHE"):
+            assert (crate / licence).read_text() == (REPO / licence).read_text()
+        assert not {"tests", "benches", "docs", "fuzz", "target"} & {entry.name for entry in crate.iterdir()}
+
+
+def test_only_one_package_has_binaries():
+    """Otherwise `cargo install --git URL` needs a package name."""
+    found = set()
+    for manifest in run("git", "ls-files", "*Cargo.toml").splitlines():
+        metadata = json.loads(run("cargo", "metadata", "--no-deps", "--format-version=1", "--manifest-path", manifest))
+        found |= {one["name"] for one in metadata["packages"] for target in one["targets"] if "bin" in target["kind"]}
+    assert found == {"chronik-agent"}
+
+
+def test_manifests_use_the_current_image():
+    for manifest in ("compose.yaml", "kubernetes/etcd.yaml"):
+        tags = re.findall(r"localhost/chronik-agent:(?:\S+:-)?([^\s}]+)", (REPO / "deploy" / manifest).read_text())
+        assert set(tags) == {VERSION}, manifest
+
+
+def test_version_names_the_commit_of_its_own_sources(tmp_path):
+    script, checkout = tmp_path / "build-script", tmp_path / "a checkout"
+    run("rustc", "--edition=2024", "deploy/build/main.rs", "-o", script)
+
+    def git(*arguments, cwd=checkout):
+        return run("git", "-c", "user.name=test", "-c", "user.email=test@example.com", *arguments, cwd=cwd)
+
+    def build(root):
+        """Returns the version, and the modification times by which cargo decides to run the script again."""
+        output = run(script, cwd=root, CARGO_MANIFEST_DIR=str(root), CARGO_PKG_VERSION="1.2.3")
+        watched = [Path(path) for path in re.findall("rerun-if-changed=(/.*)", output)]
+        assert all(path.exists() for path in watched), "a missing file causes a rebuild every time"
+        return re.search("VERSION_WITH_COMMIT=(.*)", output)[1], {path: path.stat().st_mtime_ns for path in watched}
+
+    def check_new_commit(root):
+        _, before = build(root)
+        git("commit", "--allow-empty", "-m", "change", cwd=root)
+        assert any(path.stat().st_mtime_ns != time for path, time in before.items()), "cargo would miss the commit"
+        assert build(root)[0] == f"1.2.3 (commit {git('rev-parse', 'HEAD', cwd=root)})"
+
+    checkout.mkdir()
+    assert build(checkout)[0] == "1.2.3"
+    git("init")
+    assert build(checkout)[0] == "1.2.3"
+    check_new_commit(checkout)
+    check_new_commit(checkout)
+    git("pack-refs", "--all")
+    check_new_commit(checkout)
+    git("worktree", "add", tmp_path / "worktree")
+    check_new_commit(tmp_path / "worktree")
+    git("checkout", "--detach")
+    check_new_commit(checkout)
+
+    vendored = checkout / "vendored"
+    vendored.mkdir()
+    assert build(vendored)[0] == "1.2.3"
+    for path_in_vcs, expected in (("", f"1.2.3 (commit {'a' * 40})"), ("vendor/chronik-agent", "1.2.3")):
+        record = {"git": {"sha1": "a" * 40}, "path_in_vcs": path_in_vcs}
+        (vendored / ".cargo_vcs_info.json").write_text(json.dumps(record, indent=2))
+        assert build(vendored)[0] == expected
+
+
+def check_cargo_install(new_cluster, root, *source):
+    """Installs into `root` from `source`, and follows the README with that binary."""
+    flags = ["--locked", "--debug", "--no-default-features", "--features=dns,exec,file,tls", "--target-dir", BUILD_DIR]
+    flags += ["--config=profile.dev.debug=0", "--config=profile.dev.package.chronik-core.opt-level=0"]
+    run("cargo", "install", *source, *flags, "--root", root, cwd=root)
+    cluster = new_cluster("etcd")
+    for _ in range(3):
+        host = cluster.add_host(documented("README.md", "## Three hosts"))
+        host.install_agent(root / "bin/chronik-agent")
+    cluster.bootstrap()
+    cluster.start_writer().verify()
+    commit = run("git", "rev-parse", "HEAD")
+    assert host.check("chronik-agent --version") == f"chronik-agent {VERSION} (commit {commit})\n"
+    assert host.api("/v1/info")["version"] == VERSION
+
+
+@pytest.mark.nightly
+def test_packaged_crates_form_a_cluster(new_cluster, crates, tmp_path):
+    # The unpacked libraries take the place of a registry. `cargo metadata` changes only their entries in the lock file.
+    patches = [f"--config=patch.crates-io.{name}.path='{crates[name]}'" for name in LIBRARIES]
+    run("cargo", "metadata", "--format-version=1", *patches, cwd=crates["chronik-agent"])
+    check_cargo_install(new_cluster, tmp_path, "--path", crates["chronik-agent"], *patches)
+
+
+@pytest.mark.nightly
+def test_git_url_forms_a_cluster(new_cluster, tmp_path):
+    check_cargo_install(new_cluster, tmp_path, "--git", REPO.as_uri())
+
+
+# The hosts do not run systemd. This records what the maintainer scripts ask of it, and the test starts and stops the services.
+SYSTEMCTL = """#!/bin/sh
+case "$*" in
+    *is-active*) exec chronik-agent health >/dev/null 2>&1 ;;
+    *is-enabled*) exit 1 ;;
+    *daemon-reload*) ;;
+    *) echo "$*" >>/run/systemctl.log ;;
+esac
+"""
+
+
+def add_debian_host(cluster):
+    """Adds a host on which dpkg writes only to private overlays."""
+    host = cluster.add_host(documented("README.md", "## Three hosts"))
+    for name, lower, mount_point in (("usr", "/usr", "/usr"), ("dpkg", cluster.dir / "dpkg", "/var/lib/dpkg")):
+        upper, work = host.dir / f"{name}-upper", host.dir / f"{name}-work"
+        host.check(f"mkdir -p {upper} {work} {mount_point}")
+        host.check(f"mount -t overlay overlay -o lowerdir={lower},upperdir={upper},workdir={work} {mount_point}")
+    host.check("mount -t tmpfs tmpfs /var/cache && mkdir -p /run/systemd/system")
+    # Container images use the first two to omit manual pages and to keep services from starting.
+    host.check("rm -rf /etc/dpkg/dpkg.cfg.d/* /usr/sbin/policy-rc.d /etc/chronik-agent ~/../bin/chronik-agent")
+    host.write("/usr/bin/systemctl", SYSTEMCTL, 0o755)
+    return host
+
+
+def dpkg(host, arguments):
+    """Runs dpkg, and returns its output and the requests that systemd received."""
+    host.write("/run/systemctl.log", "")
+    output = host.check(f"dpkg --no-triggers {arguments} 2>&1")
+    return output, re.findall(r"(\S+) chronik-agent.service", host.check("cat /run/systemctl.log"))
+
+
+def configure(host):
+    """Edits the shipped configuration, and runs the agent with the command and the user of the installed unit."""
+    config = host.path(CONFIG).read_text()
+    config = re.sub("(?m)^retry-join = .*", 'retry-join = ["host-1,host-2,host-3"]', config)
+    config = re.sub("(?m)^server = .*", f'server = "etcd"\nencrypt-key-file = "{KEY}"', config)
+    host.write(CONFIG, config)
+    host.check(documented(GUIDE, "Then start the agent").splitlines()[0])
+    unit = dict(re.findall(r"(?m)^(\w+)=(.*)", host.path(UNIT).read_text()))
+    user, command = unit["User"], unit["ExecStart"].replace("%S", "/var/lib")
+    host.commands["agent"] = f"setpriv --reuid {user} --regid {user} --init-groups {command}"
+
+
+@pytest.mark.skipif(not shutil.which("dpkg"), reason="NOT TESTED: this is not a Debian system")
+def test_debian_package_forms_a_cluster_and_purge_keeps_data(new_cluster):
+    cluster = new_cluster("etcd")
+    package = run("deploy/deb", "--binary", AGENT, CARGO_TARGET_DIR=str(cluster.dir), DEBEMAIL="test@example.com")
+    shell(f"mkdir {cluster.dir}/dpkg && mount --bind -o ro /var/lib/dpkg {cluster.dir}/dpkg")
+    hosts = [add_debian_host(cluster) for _ in range(3)]
+    first = hosts[0]
+    for host in hosts:
+        assert dpkg(host, f"--install {package}")[1] == [], "the example configuration must not be started"
+        host.check(documented(GUIDE, "Create the gossip key"))
+        host.path(KEY).write_text(first.path(KEY).read_text())
+        configure(host)
+    assert first.check("command -v chronik-agent") == "/usr/bin/chronik-agent\n"
+    first.check("zgrep -q retry /usr/share/man/man1/chronik-agent.1.gz")
+    first.check("zgrep -q replace /usr/share/man/man1/chronik-agent-voters.1.gz")
+    first.check("source /usr/share/bash-completion/completions/chronik-agent && complete -p chronik-agent")
+    enabled = "/etc/systemd/system/multi-user.target.wants/chronik-agent.service"
+    first.check(f"test ! -L {enabled} && mkdir -p $(dirname {enabled}) && ln -s {UNIT} {enabled}")
+
+    cluster.bootstrap()
+    writer = cluster.start_writer()
+    node, config, key = first.api("/v1/self")["id"], first.path(CONFIG).read_text(), first.path(KEY).read_text()
+
+    # An upgrade keeps the edited configuration, and restarts the agent only if the new version accepts it.
+    assert dpkg(first, f"--install {package}")[1] == ["try-restart"]
+    assert first.path(CONFIG).read_text() == config
+    first.write(CONFIG, "no-such-key = 1\n" + config)
+    output, requests = dpkg(first, f"--install {package}")
+    assert requests == [] and "no-such-key" in output and "keeps running" in output
+
+    # The server runs on through a purge. It is then stopped, so that its files can be compared across a second one.
+    assert dpkg(first, "--purge chronik-agent")[1] == ["stop"]
+    first.stop("agent")
+    first.check(f"test ! -e /usr/bin/chronik-agent -a ! -e {CONFIG} -a ! -L {enabled}")
+    writer.wait_for_progress()
+    first.stop("server")
+    checksums = "find /var/lib/etcd /var/lib/chronik-agent /etc/chronik-agent -type f -exec sha256sum {} + | sort"
+    before = first.check(checksums)
+    assert "/var/lib/etcd/member/snap/db" in before and first.path(KEY).read_text() == key
+    dpkg(first, f"--install {package}")
+    dpkg(first, "--purge chronik-agent")
+    assert first.check(checksums) == before
+
+    # After a new installation, the host returns as the same node.
+    dpkg(first, f"--install {package}")
+    configure(first)
+    first.start()
+    cluster.wait_for_voters()
+    assert first.api("/v1/self")["id"] == node
+    writer.verify()
