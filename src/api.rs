@@ -22,11 +22,12 @@ pub use self::{
 };
 use crate::{
     bootstrap::ClusterId,
-    counters::Counters,
     membership::{DIMENSIONS, MemberStatus, Reach},
     node::{ClusterName, Endpoints, Epoch, NodeId, NodeName, Role, Tags},
     quorum::{Basis, QuorumStatus},
 };
+
+pub use crate::counters::Counters;
 
 /// Name of the header that carries the index of an answer, for the next long poll.
 pub const INDEX_HEADER: &str = "x-chronik-index";

@@ -9,7 +9,7 @@ mod environment;
 mod error;
 mod file;
 mod flag;
-mod flags;
+pub mod flags;
 mod following;
 mod host;
 mod options;
@@ -50,7 +50,7 @@ pub const LEAVE_WITHIN: Duration = Duration::from_secs(3);
 /// values. Only [`Config::new`] makes one, so that no function that takes one need check anything.
 #[derive(Debug)]
 pub struct Config {
-    draft: Draft,
+    pub(crate) draft: Draft,
     /// `--node-name`, or the host's name.
     pub node_name: NodeName,
     /// `--state-dir`, or the usual place on this host.
@@ -67,7 +67,7 @@ pub struct Config {
     pub origins: BTreeMap<&'static str, String>,
 }
 
-/// The values are read like fields of the configuration, and cannot be changed any more.
+/// The values are read like fields of the configuration.
 impl Deref for Config {
     type Target = Draft;
 

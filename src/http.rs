@@ -58,6 +58,8 @@ use self::{
 };
 use crate::{configuration::Configuration, descriptors, handle::Handle};
 
+pub use crate::compat::http::*;
+
 /// Answers on all `listeners` until `shutdown` completes, then ends long polls, lets answers in flight finish, and
 /// removes socket files. Clients need the token, if there is one, to change something and on exposed listeners.
 /// Returns early only if a listener's task fails.

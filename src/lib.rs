@@ -8,6 +8,7 @@
 
 pub mod api;
 pub mod cli;
+mod compat;
 pub mod config;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]

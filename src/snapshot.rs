@@ -13,14 +13,15 @@ use chronik_providers::Instance;
 use crate::{
     bootstrap::Status,
     budget::Use,
-    counters::Counters,
     membership::{Member, Membership},
     node::{ClusterName, Epoch, NodeId},
     notice::History,
     quorum::Quorum,
     servers::Seen,
-    wire::Secrecy,
 };
+
+pub use crate::compat::snapshot::*;
+pub use crate::{counters::Counters, wire::Secrecy};
 
 /// The state of the agent at one moment.
 #[derive(Debug)]

@@ -56,6 +56,10 @@ pub struct Spec {
     source: Arc<dyn Source>,
 }
 
+// A spec and its source are immutable, so a panic cannot leave them inconsistent.
+impl std::panic::UnwindSafe for Spec {}
+impl std::panic::RefUnwindSafe for Spec {}
+
 impl Spec {
     /// Parses a spec: `provider=NAME KEY=VALUE…`, or addresses alone (no `=` anywhere in it).
     ///

@@ -13,7 +13,7 @@ use super::{
     demo_keys::Keys,
     demo_node::{Node, Server},
     demo_screen::{Medium, Row, Screen},
-    error::{CliError, DemoError},
+    error::CliError,
     output::{Outcome, Output},
 };
 use crate::{
@@ -21,6 +21,8 @@ use crate::{
     config::{HttpAddr, LEAVE_WITHIN},
     membership::MemberStatus,
 };
+
+pub use super::error::DemoError;
 
 /// Interval at which the agents are asked; short enough to see a suspicion pass.
 const REFRESH: Duration = Duration::from_millis(200);

@@ -19,7 +19,7 @@ use super::{
     condition::{Asker, Condition, Waited},
     configuration::{Configuration, file::Rendered},
     data_dir::{self, DataDir, Found},
-    error::{CliError, ExecError},
+    error::CliError,
     output::{Outcome, Output},
     template::Filler,
     waiting::Waiting,
@@ -29,6 +29,8 @@ use crate::{
     node::Endpoints,
     servers::{DataPlace, ServerFlag, TlsFiles},
 };
+
+pub use super::error::ExecError;
 
 /// Interval at which the agent is told that the server is blank and waits: it counts as seen for three seconds.
 const ATTEST_EVERY: Duration = Duration::from_secs(1);

@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 
 use super::{
     at::At,
-    error::{CliError, KeyFault},
+    error::CliError,
     output::{Outcome, Output},
     table,
 };
@@ -21,6 +21,8 @@ use crate::{
     api::keys::{InstallRequest, KeyIdRequest, KeysAnswer},
     wire::Keyring,
 };
+
+pub use super::error::KeyFault;
 
 /// The flags of `keys`.
 #[derive(Debug, Args)]

@@ -85,7 +85,7 @@ pub fn variable(name: &str) -> String {
 
 /// The source of a value, for messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub enum Origin {
     /// The command line.
     Flag,
     /// The flag's environment variable.
@@ -96,13 +96,13 @@ pub(crate) enum Origin {
 
 /// The texts given for one flag, all from one source.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Given {
+pub struct Given {
     /// The flag's name.
     pub(super) flag: &'static str,
     /// The texts, as written.
-    pub(super) values: Vec<String>,
+    pub values: Vec<String>,
     /// Their source.
-    pub(super) origin: Origin,
+    pub origin: Origin,
 }
 
 impl Given {

@@ -10,7 +10,6 @@ use super::{
     draft::Draft,
     error::ConfigError,
     flag::{
-        Flag, Given,
         Split::{Comma, InVariable},
         Takes,
     },
@@ -23,6 +22,9 @@ use crate::{
     notice::EventName,
     servers::Kind,
 };
+
+pub use super::flag::{Flag, Given, Origin};
+pub use crate::compat::config_flags::*;
 
 /// Every setting, in the order of the help text.
 pub const FLAGS: &[Flag] = &[

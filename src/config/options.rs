@@ -50,12 +50,19 @@ impl Options {
         }
     }
 
-    /// Options as if from the command line.
-    #[cfg(test)]
-    pub(crate) fn from_flags<'a>(flags: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
+    /// Returns the values given for the flag `name`, and their source.
+    pub fn get(&self, name: &'static str) -> Option<&Given> {
+        self.given.get(name)
+    }
+
+    /// Builds options from flag names, without dashes, and their values, as if from the command line.
+    ///
+    /// # Panics
+    /// If a name is not in [`FLAGS`].
+    pub fn from_flags<'a>(flags: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let mut options = Self::default();
         for (name, value) in flags {
-            let flag = super::flags::named(name).unwrap().name;
+            let flag = super::flags::named(name).expect("the caller names a flag in FLAGS").name;
             let given = Given { flag, values: Vec::new(), origin: Origin::Flag };
             options.given.entry(flag).or_insert(given).values.push(value.to_owned());
         }

@@ -84,6 +84,7 @@ use crate::{
     signing::NodeKey,
 };
 
+pub use crate::compat::bootstrap::*;
 pub use admittance::{Admittance, Held};
 pub use advice::{Conflict, Decision, Group, Me};
 pub use ballot::Ballot;

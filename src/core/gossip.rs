@@ -74,11 +74,12 @@ pub use self::{
     settings::Settings,
     timing::{REAPED_AFTER, Timing},
 };
+pub use crate::compat::gossip::{FoundingNews, Metadata, Stranger};
 use crate::{
     counters::Counters,
-    membership::{Member, MemberStatus, Membership, Metadata},
+    membership::{Member, MemberStatus, Membership},
     node::NodeId,
-    wire::{Gate, KeyChange, KeyState, Keyring, Stranger, Wire},
+    wire::{Gate, KeyChange, KeyState, Keyring, Wire},
 };
 
 /// The gossip machine.

@@ -33,6 +33,8 @@ pub(crate) use self::{
 };
 use crate::node::ClusterName;
 
+pub use crate::compat::wire::*;
+
 /// This agent's end of the network: it wraps and unwraps packets, and remembers which ones it has seen. Without a key
 /// it is no more than [`seal`] and [`open`].
 #[derive(Debug)]

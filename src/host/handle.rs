@@ -26,6 +26,8 @@ pub use self::{
     not_done::{NotDone, Stopped, Unwritten},
 };
 
+pub use crate::compat::handle::*;
+
 /// The way back of an answer that depends on the disk: `Refused` holds an `R`.
 pub type Reply<T, R = Infallible> = oneshot::Sender<Result<T, NotDone<R>>>;
 

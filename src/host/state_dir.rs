@@ -30,7 +30,7 @@ use self::{
     record::{Unsealed, seal, unseal},
 };
 use super::durable;
-use crate::bootstrap::NodeRecord;
+pub use crate::bootstrap::NodeRecord;
 
 /// The directory, locked for as long as this value lives.
 #[derive(Debug)]

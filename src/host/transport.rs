@@ -28,6 +28,8 @@ use crate::{
     wire::{Gate, LONG_FRAME, MAX_FRAME, PacketId},
 };
 
+pub use crate::compat::transport::*;
+
 /// Time for a whole exchange; the state of 10,000 members is below 10 MB.
 const EXCHANGE_WITHIN: Duration = Duration::from_secs(10);
 /// Number of streams that others may have open at once; one more takes the place of the eldest that has said nothing yet. With those

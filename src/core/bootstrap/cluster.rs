@@ -12,17 +12,24 @@ use super::{
 use crate::node::{Endpoints, NodeId, NodeName};
 
 /// Everything that is known of a cluster, computed from the words of its founders and servers.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[serde(deny_unknown_fields)]
+#[cbor(map)]
 pub struct Cluster {
     /// Its identity.
+    #[n(0)]
     pub id: ClusterId,
     /// Its founding; `None` if a server reported a cluster that is older than its agents.
+    #[n(1)]
     pub founding: Option<Founding>,
     /// The servers that vote in it: the founders, until a server reports others.
+    #[n(2)]
     pub voters: Vec<Voter>,
     /// Version of `voters`, in the servers' own count; 0 until a server reports.
+    #[n(3)]
     pub config_index: u64,
     /// True if a server reported that the group exists.
+    #[n(4)]
     pub established: bool,
 }
 

@@ -1,5 +1,7 @@
 //! Reasons for which a request to the agent is not done.
 
+use std::convert::Infallible;
+
 /// The agent has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the agent has stopped")]
@@ -13,7 +15,7 @@ pub struct Unwritten(pub String);
 
 /// The reason why a request is not done; `R` is the machine's refusal of it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NotDone<R> {
+pub enum NotDone<R = Infallible> {
     /// The agent has stopped.
     #[error(transparent)]
     Stopped(#[from] Stopped),

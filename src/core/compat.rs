@@ -1,0 +1,154 @@
+//! Items of release 9312a66 that have since been renamed or removed, kept so that its users still compile.
+//!
+//! Each submodule is re-exported by the module of the same name.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    bootstrap::{
+        Bootstrap, ClusterId, Conflict, DataLoss, EstablishedReport, OverrideRefused, ReportRefused,
+        Sightings, Speaker, Unsaved,
+    },
+    gossip::{Gossip, Timing},
+    machine::Machine,
+    node::NodeId,
+    wire::{Key, Keyring},
+};
+
+pub(crate) mod bootstrap {
+    use serde::{Deserialize, Serialize};
+
+    pub use crate::bootstrap::{BallotTiming as Timing, FoundingRecord as Record, Sightings as View};
+    use crate::bootstrap::{ClusterId, ServerId};
+
+    /// A note that a server was told to initialise a cluster. Superseded by [`Notes`](crate::bootstrap::Notes).
+    #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields)]
+    pub struct Claim {
+        /// The cluster.
+        pub cluster_id: ClusterId,
+        /// The server.
+        pub server_id: ServerId,
+    }
+
+    /// The former result of [`Bootstrap::reset`](crate::bootstrap::Bootstrap::reset), which now returns the new record.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub enum Reset {
+        /// A second cluster of the same name was forgotten.
+        RivalForgotten,
+        /// The node restarts from this record.
+        StartOver(Box<Record>),
+    }
+}
+
+pub(crate) mod gossip {
+    pub use crate::{
+        membership::{FoundingNews, Metadata},
+        wire::Stranger,
+    };
+}
+
+pub(crate) mod wire {
+    pub use crate::wire::PacketId as Stamp;
+}
+
+impl Bootstrap {
+    /// The former name of [`Self::save_failed`].
+    #[deprecated(note = "use `save_failed`")]
+    pub fn handle_unwritten(&mut self, why: String, now: Instant) {
+        self.save_failed(why, now);
+    }
+
+    /// The former name of [`Self::handle_sightings`].
+    #[deprecated(note = "use `handle_sightings`")]
+    pub fn handle_view(&mut self, view: Sightings, now: Instant) {
+        self.handle_sightings(view, now);
+    }
+
+    /// The former name of [`Self::poll_save`].
+    #[deprecated(note = "use `poll_save`")]
+    pub fn poll_persist(&mut self) -> Option<Unsaved> {
+        self.poll_save()
+    }
+}
+
+impl Conflict {
+    /// Returns the code and the text of each reason.
+    #[deprecated(note = "use the field `reasons`")]
+    pub fn reasons(&self) -> Vec<(&'static str, String)> {
+        self.reasons.iter().map(|reason| (reason.code(), reason.to_string())).collect()
+    }
+}
+
+impl Gossip {
+    /// Returns the members that this node has heard from directly.
+    #[deprecated(note = "use `last_heard`")]
+    pub fn heard_from(&self) -> impl Iterator<Item = NodeId> {
+        let ids: Vec<_> = self.membership().members.values().map(|member| member.id).collect();
+        ids.into_iter().filter(|id| self.last_heard(*id).is_some())
+    }
+}
+
+impl Keyring {
+    /// The former name of [`Self::single`].
+    #[deprecated(note = "use `single`")]
+    pub fn of(key: Key) -> Self {
+        Self::single(key)
+    }
+}
+
+impl Machine {
+    /// Forwards to [`Bootstrap::established`].
+    ///
+    /// # Errors
+    /// The report contradicts what this node knows.
+    #[deprecated(note = "use `bootstrap().established`")]
+    pub fn established(&mut self, report: &EstablishedReport, now: Instant) -> Result<(), ReportRefused> {
+        self.bootstrap().established(report, now)
+    }
+
+    /// Forwards to [`Bootstrap::override_founders`], without an operator's name and without consent to data loss.
+    ///
+    /// # Errors
+    /// The override is refused, for example because a cluster is established.
+    #[deprecated(note = "use `bootstrap().override_founders`")]
+    pub fn override_founders(
+        &mut self,
+        founders: &BTreeSet<NodeId>,
+        now: Instant,
+    ) -> Result<ClusterId, OverrideRefused> {
+        self.bootstrap().override_founders(founders, DataLoss::Refused, Speaker::default(), now)
+    }
+
+    /// The former name of [`Self::save_failed`].
+    #[deprecated(note = "use `save_failed`")]
+    pub fn handle_unwritten(&mut self, why: String, now: Instant) {
+        self.save_failed(why, now);
+    }
+
+    /// The former name of [`Self::finish_input`].
+    #[deprecated(note = "use `finish_input`")]
+    pub fn turn(&mut self, now: Instant) {
+        self.finish_input(now);
+    }
+}
+
+impl NodeId {
+    /// Builds a version 7 UUID. No key belongs to it, so no agent can run under it.
+    #[deprecated(note = "a node's id is derived from its key: use `NodeKey::id`")]
+    pub fn generate(unix_ms: u64, random: [u8; 10]) -> Self {
+        let uuid = uuid::Builder::from_unix_timestamp_millis(unix_ms, &random).into_uuid();
+        uuid.try_into().expect("a UUID with a version is not nil")
+    }
+}
+
+impl Timing {
+    /// Returns the base suspicion timeout, which no longer depends on the size of the cluster.
+    #[deprecated(note = "use the field `suspicion`")]
+    pub fn suspicion(&self, _size: usize) -> Duration {
+        self.suspicion
+    }
+}
