@@ -15,6 +15,7 @@ mod bounds;
 mod campaigns;
 mod cli;
 mod cluster;
+mod compatibility;
 mod convergence;
 mod coordinates;
 #[path = "../providers/tests/daemon.rs"]

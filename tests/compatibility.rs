@@ -1,0 +1,61 @@
+//! Checks the agent against fixtures that earlier releases wrote to `tests/golden`.
+//!
+//! `docs/reference/compatibility.md` lists what is promised and explains how to record another release.
+
+mod facts;
+mod interface;
+mod openapi;
+mod restored;
+mod state;
+
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+    process::Stdio,
+    rc::Rc,
+};
+
+use crate::running::{Agent, Dir, Ended, program_by};
+
+/// The agent under test, or the binary of a release whose fixtures are being recorded.
+#[derive(Default)]
+struct Program {
+    wrapper: Vec<String>,
+}
+
+impl Program {
+    fn at(binary: &str) -> Self {
+        // A wrapper gets the agent under test as its first argument. This one drops it.
+        Self { wrapper: ["sh", "-c", r#"shift; exec "$0" "$@""#, binary].map(str::to_owned).into() }
+    }
+
+    fn run(&self, args: &[&str]) -> Ended {
+        program_by(&self.wrapper).args(args).stdin(Stdio::null()).output().unwrap().into()
+    }
+
+    fn launch(&self, dir: impl Into<Rc<Dir>>, flags: &[&str]) -> Agent {
+        Agent::launch_by(&self.wrapper.iter().map(String::as_str).collect::<Vec<_>>(), dir, flags)
+    }
+}
+
+fn golden(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(path)
+}
+
+/// Returns the directories in `parent`, of which there must be at least one.
+fn directories(parent: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(parent).unwrap().map(|entry| entry.unwrap().path());
+    let mut found: Vec<_> = entries.filter(|path| path.is_dir()).collect();
+    found.sort();
+    assert!(!found.is_empty(), "no fixtures in {}", parent.display());
+    found
+}
+
+#[test]
+#[ignore = "writes fixtures; needs RELEASE and RELEASE_BINARY"]
+fn record_release() {
+    let variable = |name| env::var_os(name).unwrap_or_else(|| panic!("set {name}")).into_string().unwrap();
+    let (release, program) = (variable("RELEASE"), Program::at(&variable("RELEASE_BINARY")));
+    interface::record(&program, &release);
+    state::record(&program, &release);
+}

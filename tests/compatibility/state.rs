@@ -1,0 +1,287 @@
+//! State directories of earlier releases open whole, and what the agent writes can be rolled back to b04e171.
+//!
+//! A fixture has no `home.json`: that file ties a directory to its inode, so the agent would treat the fixture as a clone.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    net::{TcpListener, UdpSocket},
+    path::Path,
+    rc::Rc,
+    time::Duration,
+};
+
+use serde_json::{Value, json};
+
+use super::{Program, directories, facts::Facts, golden};
+use crate::{
+    awaiting::within,
+    cluster::addrs,
+    running::{Agent, Dir, Response},
+};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const FIXTURES: &str = "state/keyed-record-1";
+/// The oldest release that an agent can be rolled back to. It refuses a record with an unknown field.
+const ROLLBACK_RELEASE: &str = "b04e171";
+const HEADER: &str = "chronik-agent keyed record 1 sha256 ";
+/// The gossip addresses in the fixtures. `cluster::loopback` never returns them.
+const RECORDED_ADDRS: [&str; 4] =
+    ["127.0.43.1:4946", "127.0.43.2:4946", "127.0.43.3:4946", "127.0.43.4:4946"];
+
+/// File contents by name: the records of a state directory, and the gossip key file.
+type Files = BTreeMap<String, String>;
+
+/// One test, because all fixtures use the same addresses.
+#[test]
+fn released_state_opens_whole_and_is_written_back_unchanged() {
+    for fixture in directories(&golden(FIXTURES)).iter().flat_map(|release| directories(release)) {
+        let mut files = read_files(&fixture);
+        let expected: Value = serde_json::from_str(&files.remove("expected.json").unwrap()).unwrap();
+        let cluster = expected["self"]["cluster"].as_str().unwrap();
+        let (responses, written) = open(&Program::default(), &files, cluster);
+        let (mut expected_facts, mut actual_facts) = (Facts::new(), Facts::new());
+        leaves("", &expected, &mut expected_facts);
+        leaves("", &responses, &mut actual_facts);
+        let lost: Vec<_> = expected_facts.difference(&actual_facts).collect();
+        assert!(lost.is_empty(), "{}: {lost:#?} is missing in {responses:#}", fixture.display());
+
+        let (before, after) = (body(&files["node.json"]), body(&written["node.json"]));
+        assert!(after["epoch"].as_u64() > before["epoch"].as_u64(), "{}: not rewritten", fixture.display());
+        assert_eq!(after["founding"], before["founding"], "{}", fixture.display());
+        assert_eq!(layout([&written]), layout([&files]), "{}", fixture.display());
+    }
+}
+
+#[test]
+fn new_state_has_the_layout_that_the_rollback_release_reads() {
+    let released = directories(&golden(FIXTURES).join(ROLLBACK_RELEASE));
+    let released: Vec<_> = released.iter().map(|fixture| read_files(fixture)).collect();
+    let stages = life_cycle(&Program::default(), &addrs(4).0);
+    let (released, current) = (layout(&released), layout(stages.values()));
+    assert!(current.contains("node.json.founding.notes.last_start.number is a number"), "{current:#?}");
+    // The release also reads these values, although no fixture has them.
+    let is_known = |fact: &&String| fact.ends_with(".told = nobody") || fact.ends_with(".told = anybody");
+    let unknown: Vec<_> = current.difference(&released).filter(|fact| !is_known(fact)).collect();
+    assert!(unknown.is_empty(), "{ROLLBACK_RELEASE} would refuse {unknown:#?}");
+}
+
+pub(super) fn record(program: &Program, release: &str) {
+    for (stage, files) in life_cycle(program, &RECORDED_ADDRS.map(str::to_owned)) {
+        let cluster = body(&files["node.json"])["founding"]["cluster_name"].clone();
+        let (responses, _) = open(program, &files, cluster.as_str().unwrap_or("chronik"));
+        let dir = golden(FIXTURES).join(release).join(stage);
+        fs::create_dir_all(&dir).unwrap();
+        fs::write(dir.join("expected.json"), format!("{responses}\n")).unwrap();
+        files.iter().for_each(|(name, text)| fs::write(dir.join(name), text).unwrap());
+    }
+}
+
+/// Starts an agent on a copy of `files` and waits until it has contacted every stored peer. Returns what it says about its
+/// state, and the files that it leaves behind.
+fn open(program: &Program, files: &Files, cluster: &str) -> (Value, Files) {
+    let dir = Dir::new();
+    fs::create_dir(dir.0.join("state")).unwrap();
+    for (name, text) in files {
+        dir.private(&if name == "key" { name.clone() } else { format!("state/{name}") }, text);
+    }
+    let peers = files.get("peers.json").map_or(json!([]), |file| body(file));
+    let listen = |peer: &Value| {
+        let addr = peer.as_str().unwrap();
+        let (tcp, udp) = (TcpListener::bind(addr).unwrap(), UdpSocket::bind(addr).unwrap());
+        tcp.set_nonblocking(true).and_then(|()| udp.set_nonblocking(true)).unwrap();
+        (tcp, udp)
+    };
+    let peers: Vec<_> = peers.as_array().unwrap().iter().map(listen).collect();
+    let agent = start(program, &Rc::new(dir), "n3", RECORDED_ADDRS[2], &["--cluster", cluster]);
+    for (tcp, udp) in &peers {
+        within(TIMEOUT, || {
+            let contact = tcp.accept().map(drop).or_else(|_| udp.recv(&mut [0; 2048]).map(drop));
+            contact.map_err(|_| format!("the stored peer {:?} was not contacted", tcp.local_addr()))
+        });
+    }
+    // The heartbeat of a running server. Without it, the rollback guard would wait for the peers' answers.
+    let notes = &body(&files["node.json"])["founding"]["notes"];
+    if let Some(start) = notes["last_start"].as_object() {
+        let heartbeat = json!({
+            "server_id": start["server_id"],
+            "has_state": true,
+            "cluster_id": notes["cluster_id"],
+        });
+        succeed(&agent.put("/v1/server", &heartbeat.to_string()));
+    }
+    let (myself, mut bootstrap) = (agent.get("/v1/self").json(), status(&agent));
+    bootstrap.as_object_mut().unwrap().retain(|field, _| !["index", "reasons"].contains(&field.as_str()));
+    let responses = json!({
+        "self": {"id": myself["id"], "cluster": myself["cluster"]},
+        "keys": agent.get("/v1/info").json()["encryption"]["keys"],
+        "bootstrap": bootstrap,
+    });
+    (responses, saved(&agent.dir))
+}
+
+/// Takes agents through the stages that add something to a record, and returns the files of node `n3` after each stage.
+fn life_cycle(program: &Program, addrs: &[String]) -> BTreeMap<&'static str, Files> {
+    let key = program.run(&["keygen"]).out + &program.run(&["keygen"]).out;
+    let new_dir = || {
+        let dir = Dir::new();
+        dir.private("key", &key);
+        Rc::new(dir)
+    };
+    let mut stages = BTreeMap::new();
+
+    let alone = start(program, &new_dir(), "n3", &addrs[2], &[]);
+    stages.insert("new", saved(&alone.dir));
+    bootstrap_alone(&alone);
+    stages.insert("overridden", saved(&alone.dir));
+    succeed(&alone.post("/v1/bootstrap/reset", r#"{"i_will_lose_data": true}"#));
+    stages.insert("reset", await_files(&alone.dir, |files| has_knowledge(files, "retired")));
+    drop(alone);
+
+    let join = ["--join", &addrs[..3].join(",")];
+    let agents = [0, 1, 2].map(|n| start(program, &new_dir(), &format!("n{}", n + 1), &addrs[n], &join));
+    let dir = agents[2].dir.clone();
+    for (n, agent) in agents.iter().enumerate() {
+        let report = json!({"server_id": format!("server-{n}"), "has_state": false, "once": true});
+        succeed(&agent.put("/v1/server", &report.to_string()));
+        await_bootstrap(agent);
+    }
+    let has_voted = |files: &Files| !body(&files["node.json"])["founding"]["accepted"].is_null();
+    stages.insert(
+        "bootstrapped",
+        await_files(&dir, |files| has_voted(files) && files.contains_key("peers.json")),
+    );
+
+    let cluster_id = status(&agents[2])["cluster_id"].clone();
+    for (n, agent) in agents.iter().enumerate() {
+        let id = format!("server-{n}");
+        let report =
+            json!({"server_id": id, "has_state": true, "cluster_id": cluster_id, "starts": 2, "once": true});
+        succeed(&agent.put("/v1/server", &report.to_string()));
+        let voters = [1, 2, 3].map(|ordinal| json!({"ordinal": ordinal}));
+        let group = json!({"cluster_id": cluster_id, "config_index": 7, "voters": voters});
+        succeed(&agent.put("/v1/bootstrap/established", &group.to_string()));
+    }
+    forget_an_observer(&agents[2], start(program, &new_dir(), "observer", &addrs[3], &join));
+    stages.insert("established", await_files(&dir, |files| has_knowledge(files, "words")));
+    drop(agents);
+
+    bootstrap_alone(&start(program, &dir, "n3", &addrs[2], &["--cluster", "other"]));
+    let is_shelved = |files: &Files| body(&files["node.json"])["founding"]["shelved"] != json!({});
+    stages.insert("renamed", await_files(&dir, is_shelved));
+    stages
+}
+
+fn start(program: &Program, dir: &Rc<Dir>, name: &str, addr: &str, flags: &[&str]) -> Agent {
+    let own = ["--node-name", name, "--bind", addr, "--endpoint", "raft=:5001", "--tag", "zone=a"];
+    let common = ["--encrypt-key-file", "DIR/key", "--profile", "local"];
+    let role = if name == "observer" { ["--role", "observer"] } else { ["--bootstrap-expect", "3"] };
+    program.launch(dir.clone(), &[&own[..], &common, &role, flags].concat())
+}
+
+fn bootstrap_alone(agent: &Agent) {
+    let id = agent.get("/v1/self").json()["id"].clone();
+    succeed(&agent.post("/v1/bootstrap/override", &json!({"founders": [id]}).to_string()));
+    await_bootstrap(agent);
+}
+
+fn forget_an_observer(agent: &Agent, mut observer: Agent) {
+    let id = observer.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
+    within(TIMEOUT, || {
+        agent.get("/v1/members").body.contains(&id).then_some(()).ok_or("not joined".to_owned())
+    });
+    observer.signal("TERM");
+    observer.wait_for_end();
+    within(TIMEOUT, || {
+        let response = agent.send(&format!("DELETE /v1/members/{id} HTTP/1.1\r\nHost: localhost\r\n"), "");
+        if response.status() < 300 { Ok(()) } else { Err(response.body) }
+    });
+}
+
+#[track_caller]
+fn succeed(response: &Response) {
+    assert!(response.status() < 300, "{}", response.body);
+}
+
+fn status(agent: &Agent) -> Value {
+    agent.get("/v1/bootstrap?look=true").json()
+}
+
+/// Polls as a server does, so that the agent records the answer.
+#[track_caller]
+fn await_bootstrap(agent: &Agent) {
+    within(TIMEOUT, || {
+        let status = agent.get("/v1/bootstrap").json();
+        if status["decision"] == "bootstrap" { Ok(()) } else { Err(status.to_string()) }
+    });
+}
+
+#[track_caller]
+fn await_files(dir: &Dir, is_ready: impl Fn(&Files) -> bool) -> Files {
+    within(TIMEOUT, || Some(saved(dir)).filter(&is_ready).ok_or_else(|| format!("{:?}", saved(dir)))).0
+}
+
+fn has_knowledge(files: &Files, part: &str) -> bool {
+    body(&files["node.json"])["founding"]["knowledge"][part] != json!({})
+}
+
+fn saved(dir: &Dir) -> Files {
+    let paths = [("node.json", "state/node.json"), ("peers.json", "state/peers.json"), ("key", "key")];
+    let read =
+        |(name, path): (&str, &str)| Some((name.to_owned(), fs::read_to_string(dir.0.join(path)).ok()?));
+    paths.into_iter().filter_map(read).collect()
+}
+
+fn read_files(fixture: &Path) -> Files {
+    let entries = fs::read_dir(fixture).unwrap().map(Result::unwrap);
+    let read = |file: fs::DirEntry| {
+        (file.file_name().into_string().unwrap(), fs::read_to_string(file.path()).unwrap())
+    };
+    entries.map(read).collect()
+}
+
+/// Returns the JSON of a record, whose format must be the one that the rollback release reads.
+fn body(record: &str) -> Value {
+    let (header, json) = record.split_once('\n').unwrap();
+    assert!(header.starts_with(HEADER), "{ROLLBACK_RELEASE} cannot read the format {header}");
+    serde_json::from_str(json).unwrap()
+}
+
+/// Adds each scalar in `value` with its path.
+fn leaves(path: &str, value: &Value, found: &mut Facts) {
+    if let Some(fields) = value.as_object() {
+        fields.iter().for_each(|(key, value)| leaves(&format!("{path}.{key}"), value, found));
+    } else if let Some(items) = value.as_array() {
+        found.insert(format!("{path} has {} items", items.len()));
+        items.iter().enumerate().for_each(|(n, item)| leaves(&format!("{path}[{n}]"), item, found));
+    } else {
+        found.insert(format!("{path} = {value}"));
+    }
+}
+
+/// Returns the fields, types and enum values in the records of these directories, without ids, keys and numbers.
+fn layout<'a>(directories: impl IntoIterator<Item = &'a Files>) -> Facts {
+    fn add(path: &str, value: &Value, found: &mut Facts) {
+        let is_word = |text: &str| text.chars().all(|c| c.is_ascii_lowercase() || c == '_');
+        let is_id = |text: &str| text.parse::<uuid::Uuid>().is_ok();
+        found.insert(path.to_owned());
+        match value {
+            Value::Object(fields) => fields.iter().for_each(|(key, value)| {
+                add(&format!("{path}.{}", if is_id(key) { "*" } else { key }), value, found);
+            }),
+            Value::Array(items) => items.iter().for_each(|item| add(&format!("{path}[]"), item, found)),
+            Value::String(text) if is_word(text) => found.extend([format!("{path} = {text}")]),
+            Value::String(_) => found.extend([format!("{path} is a string")]),
+            Value::Number(_) => found.extend([format!("{path} is a number")]),
+            Value::Bool(_) => found.extend([format!("{path} is a boolean")]),
+            Value::Null => {}
+        }
+    }
+    let mut found = Facts::new();
+    for (name, text) in directories.into_iter().flatten() {
+        if ["node.json", "peers.json"].contains(&name.as_str()) {
+            add(name, &body(text), &mut found);
+        }
+    }
+    found
+}
