@@ -12,10 +12,11 @@ use crate::{
         Bootstrap, ClusterId, Conflict, DataLoss, EstablishedReport, OverrideRefused, ReportRefused,
         Sightings, Speaker, Unsaved,
     },
-    gossip::{Gossip, Timing},
+    gossip::{Gossip, MetadataError, MetadataTooLarge, Timing, decode, encode},
     machine::Machine,
+    membership::Metadata,
     node::NodeId,
-    wire::{Key, Keyring},
+    wire::{Key, KeyState, Keyring, Secrecy},
 };
 
 pub(crate) mod bootstrap {
@@ -136,12 +137,41 @@ impl Machine {
     }
 }
 
+impl Metadata {
+    /// Forwards to [`encode`].
+    ///
+    /// # Errors
+    /// The metadata is too large.
+    #[deprecated(note = "use `gossip::encode`")]
+    pub fn encode(&self) -> Result<Vec<u8>, MetadataTooLarge> {
+        encode(self)
+    }
+
+    /// Forwards to [`decode`].
+    ///
+    /// # Errors
+    /// The bytes are not valid metadata.
+    #[deprecated(note = "use `gossip::decode`")]
+    pub fn decode(bytes: &[u8]) -> Result<Self, MetadataError> {
+        decode(bytes)
+    }
+}
+
 impl NodeId {
     /// Builds a version 7 UUID. No key belongs to it, so no agent can run under it.
     #[deprecated(note = "a node's id is derived from its key: use `NodeKey::id`")]
     pub fn generate(unix_ms: u64, random: [u8; 10]) -> Self {
         let uuid = uuid::Builder::from_unix_timestamp_millis(unix_ms, &random).into_uuid();
         uuid.try_into().expect("a UUID with a version is not nil")
+    }
+}
+
+impl Secrecy {
+    /// Returns the encryption status of `gossip`.
+    #[deprecated(note = "use `Machine::secrecy`")]
+    pub fn of(gossip: &Gossip) -> Self {
+        let KeyState { keys, trouble } = gossip.key_state().unwrap_or_default();
+        Self { keys, trouble, stranger: gossip.stranger().cloned() }
     }
 }
 
