@@ -3,6 +3,7 @@
 pub mod act;
 mod adopt;
 mod age;
+mod arguments;
 mod at;
 pub mod bootstrap;
 mod client;
@@ -134,14 +135,17 @@ impl Cli {
     /// # Errors
     /// Wrong usage; and the texts of `--help` and `--version`.
     pub fn read() -> Result<Self, clap::Error> {
+        let words = arguments::with_double_dashes(std::env::args_os());
         // An agent that starts needs none of the commands, whose definitions would leave a hole in its memory for good.
-        let is_agent =
-            std::env::args_os().nth(1).is_none_or(|first| first.as_encoded_bytes().starts_with(b"-"));
-        if is_agent && let Ok(matches) = Options::augment_args(clap::Command::new("agent")).try_get_matches()
+        let is_agent = words.get(1).is_none_or(|first| first.as_encoded_bytes().starts_with(b"-"));
+        if is_agent
+            && let Ok(matches) =
+                Options::augment_args(clap::Command::new("agent")).try_get_matches_from(&words)
         {
             return Ok(Self { command: None, options: Options::from_arg_matches(&matches)? });
         }
-        Self::from_arg_matches(&help::grouped(Self::command()).try_get_matches()?)
+        let program = arguments::with_expanded_paths(help::grouped(Self::command()));
+        Self::from_arg_matches(&program.try_get_matches_from(words).map_err(arguments::with_equivalent)?)
     }
 }
 

@@ -77,7 +77,7 @@ impl Deref for Config {
 }
 
 impl Config {
-    /// Checks everything that was given; reads neither files nor the environment.
+    /// Checks everything that was given, and expands `~` in paths. Reads no files.
     ///
     /// # Errors
     /// The first mistake, with flag, value and remedy.
@@ -199,8 +199,8 @@ mod tests {
         let only = Admission::Only(ID.parse().unwrap());
         assert_eq!(joins(&[("cluster-id", ID), ("join-only", "true")]), only);
         assert_eq!(
-            resolve([("join-only", "yes")]).unwrap_err(),
-            "--join-only \"yes\" is neither true nor false"
+            resolve([("join-only", "maybe")]).unwrap_err(),
+            "--join-only \"maybe\" is neither true nor false"
         );
         let expected =
             "--cluster-id \"x\" is no cluster id: write a UUID as `chronik-agent bootstrap` prints it";

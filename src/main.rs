@@ -1,6 +1,7 @@
 //! The program: parses, logs, dispatches, and alone picks exit codes.
 
 use std::{
+    fmt::Display,
     io::{self, IsTerminal, Write},
     process::ExitCode,
 };
@@ -10,14 +11,18 @@ use chronik_agent::{
     cli::{Cli, CliError, Command, ExecError, Outcome, Output, plan::plan},
     config::{Config, DEFAULT_GOSSIP_PORT, Host, LogFormat, Options, sources::Sources},
     key_file, log,
-    rehearsal::obstacles,
+    rehearsal::{self, obstacles},
     shown::shown,
     token::Token,
 };
+use chronik_providers::text::abridged;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Wrong usage or configuration: EX_USAGE of sysexits.h. Clap's own 2 means something else here.
 const USAGE: u8 = 64;
+
+/// Length limit of a line in an error message, which may quote an oversized value.
+const LINE_MAX: usize = 4000;
 
 /// The heap, one for all threads. Profilers see only the system's.
 #[cfg(not(system_heap))]
@@ -27,6 +32,7 @@ static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 fn main() -> ExitCode {
     let cli = match Cli::read() {
         Ok(cli) => cli,
+        Err(error) if error.use_stderr() && error.to_string().len() > LINE_MAX => return fail(&error, USAGE),
         Err(error) => {
             // If standard output or error is closed, there is nothing left to do.
             error.print().ok();
@@ -51,6 +57,7 @@ fn run_agent(options: Options) -> ExitCode {
         return fail(&error, USAGE);
     }
     if check {
+        sources.warnings().iter().for_each(|warning| warn(warning));
         return print_plan(&config);
     }
     // Files and sockets get their modes one by one; this is for those that a library may make.
@@ -60,8 +67,8 @@ fn run_agent(options: Options) -> ExitCode {
         Ok(begun) => begun,
         Err(error) => return fail(&format_args!("cannot start the thread of the log: {error}"), 1),
     };
-    for variable in &config.ignored_variables {
-        tracing::warn!(variable, "no flag has the name of this variable: correct it, or unset it");
+    for warning in sources.warnings() {
+        tracing::warn!("possible configuration mistake: {warning}");
     }
     // One thread for gossip and one for everything else: a host with 64 processors is no reason for 64 threads.
     let mut builder = tokio::runtime::Builder::new_multi_thread();
@@ -94,8 +101,10 @@ fn print_plan(config: &Config) -> ExitCode {
         }
     };
     let advertised = advertise::choose(config.advertise.as_ref(), config.bind, &interfaces);
-    if let Err(error) = &advertised {
-        return fail(error, USAGE);
+    match advertised.as_ref().map(|advertised| agent::check_metadata(config, advertised.addr)) {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => return fail(&error, USAGE),
+        Err(error) => return fail(error, USAGE),
     }
     for spec in &config.retry_join {
         if let Err(error) = spec.connect(DEFAULT_GOSSIP_PORT) {
@@ -105,11 +114,22 @@ fn print_plan(config: &Config) -> ExitCode {
     if let Some(Err(error)) = config.encrypt_key_file.as_deref().map(key_file::read) {
         return fail(&error, USAGE);
     }
+    let files = rehearsal::check_files(config);
+    files.warnings.iter().for_each(|warning| warn(warning));
+    if !files.errors.is_empty() {
+        files.errors.iter().for_each(|error| report(error));
+        return USAGE.into();
+    }
     if write!(io::stdout(), "{}", plan(config, &advertised)).is_err() {
         return ExitCode::FAILURE;
     }
-    let codes = obstacles(config, &interfaces).into_iter().map(|error| fail(&error, 1));
-    codes.last().unwrap_or(ExitCode::SUCCESS)
+    let obstacles = obstacles(config, &interfaces);
+    if rehearsal::is_for_another_host(config) {
+        obstacles.iter().for_each(|obstacle| warn(obstacle));
+        return ExitCode::SUCCESS;
+    }
+    obstacles.iter().for_each(|obstacle| report(obstacle));
+    if obstacles.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Runs a command. Never inlined: the futures of all commands take 40 kB of the stack, which the main thread of an agent would hold for
@@ -159,11 +179,19 @@ async fn interrupted() {
     }
 }
 
-fn fail(error: &dyn std::fmt::Display, code: u8) -> ExitCode {
-    // If standard error is closed, there is nothing left to do.
-    // It may name something that another host has said.
-    let error = error.to_string();
-    let lines: Vec<_> = error.lines().map(shown).collect();
-    writeln!(io::stderr(), "chronik-agent: {}", lines.join("\n")).ok();
+fn fail(error: &dyn Display, code: u8) -> ExitCode {
+    report(error);
     code.into()
+}
+
+fn warn(warning: &dyn Display) {
+    report(&format_args!("warning: {warning}"));
+}
+
+fn report(message: &dyn Display) {
+    // It may name something that another host has said.
+    let message = message.to_string();
+    let lines: Vec<_> = message.lines().map(|line| abridged(&shown(line), LINE_MAX).into_owned()).collect();
+    // If standard error is closed, there is nothing left to do.
+    writeln!(io::stderr(), "chronik-agent: {}", lines.join("\n")).ok();
 }

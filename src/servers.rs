@@ -12,6 +12,7 @@ mod hooks;
 mod kind;
 mod lines;
 mod nats;
+mod preflight;
 mod program;
 mod rabbitmq;
 mod redis;
@@ -36,4 +37,4 @@ pub use self::{
     tls::TlsFiles,
     url::{Schemes, Url},
 };
-pub(crate) use self::{health::ServerHealth, program::run as run_program};
+pub(crate) use self::{health::ServerHealth, preflight::check_files, program::run as run_program};

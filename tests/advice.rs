@@ -116,10 +116,7 @@ fn rows() -> Vec<(&'static str, Row)> {
             "is no kind of server: write KIND",
             Flags("--server mysql", &["--server etcd", "--server nats=nats://127.0.0.1:4222"]),
         ),
-        (
-            "names no directory from the root on",
-            Flags("--server hooks=x", &["--server hooks=/etc/chronik-agent/hooks"]),
-        ),
+        ("names no directory from the root on", Flags("--server hooks=x", &["--server hooks=DIR"])),
         (
             "has no URL `{text}`: write {plain}",
             Flags("--server nats=x", &["--server nats=nats://127.0.0.1:4222"]),
@@ -177,6 +174,7 @@ fn rows() -> Vec<(&'static str, Row)> {
             "cannot be read: {error}; name a file with one line",
             Flags("--http-token-file DIR/none", &["--http-token-file DIR/token"]),
         ),
+        ("move it above the first header", Test("a_setting_below_a_table_header_is_reported")),
         // Faults of the host, and what it has otherwise than it was said.
         (
             "cannot be a node name: give one with",
@@ -488,6 +486,7 @@ fn shown(piece: &str) -> &str {
 fn flags_are_taken_as_the_refusals_say() {
     let dir = Dir::new();
     dir.private("token", "0123456789abcdef0123456789abcdef");
+    std::os::unix::fs::symlink("/bin/true", dir.0.join("members")).unwrap();
     // The ports of the agent that runs with a state directory are its own: those that a refusal names may be another test's.
     let agent = start_alone(&[]);
     let state = agent.dir.0.join("state").display().to_string();
@@ -575,7 +574,9 @@ fn as_many_tags_and_endpoints_as_are_taken() {
 
 #[test]
 fn a_misspelt_variable_is_refused_until_it_is_unset() {
-    let check = |name: &str| Ended::from(program().args(CHECK).env(name, "x").output().unwrap());
+    let check = |name: &str| {
+        Ended::from(program().args(CHECK).arg("--bootstrap-expect=3").env(name, "x").output().unwrap())
+    };
     let refused = check("CHRONIK_AGENT_CLUSTR");
     let correct = refused.error.split('`').nth(1).unwrap_or_else(|| panic!("{refused:?}"));
     assert_eq!((refused.code, correct), (64, "CHRONIK_AGENT_CLUSTER"));

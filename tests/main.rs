@@ -39,6 +39,7 @@ mod healing;
 mod hostile;
 mod hosts;
 mod identity;
+mod inputs;
 mod killing;
 #[cfg(feature = "dns")]
 #[path = "../providers/tests/knot.rs"]

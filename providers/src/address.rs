@@ -39,6 +39,27 @@ impl Address {
     }
 }
 
+/// Splits a list of addresses at commas, semicolons and whitespace (also of zero width), and removes quotes.
+pub(crate) fn words(list: &str) -> impl Iterator<Item = &str> {
+    let is_separator = |c: char| c.is_whitespace() || matches!(c, ',' | ';' | '"' | '\'' | '\u{200b}');
+    list.split(is_separator).filter(|word| !word.is_empty())
+}
+
+/// Removes the brackets around a whole list, as in `[a, b]` or `['a', 'b']`, but not those of an IPv6 address.
+pub(crate) fn without_brackets(list: &str) -> &str {
+    let inner = list.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let begins_with_ipv6 =
+        |inner: &str| inner.split(']').next().is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok());
+    inner.filter(|inner| !begins_with_ipv6(inner)).unwrap_or(list)
+}
+
+/// The `HOST[:PORT]` of a URL. Any other word is returned unchanged.
+pub(crate) fn authority(word: &str) -> &str {
+    let Some((_, rest)) = word.split_once("://") else { return word };
+    let authority = rest.split(['/', '?']).next().unwrap_or(rest);
+    authority.rsplit('@').next().unwrap_or(authority)
+}
+
 impl FromStr for Address {
     type Err = AddressFault;
 

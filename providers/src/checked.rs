@@ -19,7 +19,7 @@ use crate::{
 pub(crate) const LONGEST_POLL: Duration = Duration::from_secs(30);
 
 /// Most addresses of an answer: a cluster has no more members.
-const MAX_ADDRS: usize = 16_384;
+pub(crate) const MAX_ADDRS: usize = 16_384;
 
 /// Most warnings of an answer that are shown. Beyond these they are only counted.
 const MAX_WARNINGS: usize = 16;

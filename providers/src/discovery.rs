@@ -1,6 +1,10 @@
 //! The contract between a provider and its asker: what is asked, what is answered, how often.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    time::Duration,
+};
 
 use async_trait::async_trait;
 
@@ -45,11 +49,8 @@ pub struct Instance {
 impl Seeds {
     /// Appends the addresses that are not listed yet.
     pub fn extend(&mut self, addrs: impl IntoIterator<Item = SocketAddr>) {
-        for addr in addrs {
-            if !self.addrs.contains(&addr) {
-                self.addrs.push(addr);
-            }
-        }
+        let mut listed: BTreeSet<_> = self.addrs.iter().copied().collect();
+        self.addrs.extend(addrs.into_iter().filter(|addr| listed.insert(*addr)));
     }
 }
 

@@ -28,9 +28,6 @@ pub(crate) const REGISTRATION: Registration = Registration {
 /// Time for the command. It leaves a poll enough for names that have to be looked up.
 const TIME: Duration = Duration::from_secs(10);
 
-/// Most bytes that it may print: 16,384 names of the greatest length, which is 253.
-const LONGEST: usize = 4 << 20;
-
 /// The command may ask a cloud, whose limit on calls all agents share; hence about one run a minute in the whole cluster, once
 /// its agents have met.
 const CADENCE: Cadence =
@@ -65,7 +62,7 @@ struct Provider {
 
 impl Provider {
     async fn poll(&self) -> Result<Seeds, String> {
-        let printed = command::run(&self.program.command, TIME, LONGEST).await;
+        let printed = command::run(&self.program.command, TIME, listed::LIMIT).await;
         let printed = printed.map_err(|fault| format!("the command {fault}"))?;
         let seeds = listed::seeds(&printed, self.program.port, &self.names).await;
         seeds.map_err(|fault| format!("what the command prints {fault}"))

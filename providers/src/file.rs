@@ -2,7 +2,6 @@
 //! place at any moment.
 
 use std::{
-    io::Read as _,
     num::NonZeroU16,
     path::{Path, PathBuf},
     sync::Arc,
@@ -16,11 +15,13 @@ use crate::{
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
     hosts::Names,
     listed,
+    path::expand_path,
     registration::{Registration, Source},
     spec::{
         error::SpecError,
         keys::{Keys, Schema},
     },
+    text,
 };
 
 const NAME: &str = "file";
@@ -30,9 +31,6 @@ pub(crate) const REGISTRATION: Registration = Registration {
     schema: &Schema { provider: NAME, keys: &["path", "port"], secrets: &[] },
     read: |keys| Ok(Arc::new(List::read(keys)?)),
 };
-
-/// Longest file that is read, in bytes: 16,384 names of the greatest length, which is 253.
-const LONGEST: u64 = 4 << 20;
 
 /// Floor: a file is read in no time. Settled: whoever writes it wants to see the change; names in it are looked up as often, and
 /// every cache keeps them for longer.
@@ -49,7 +47,8 @@ struct List {
 
 impl List {
     fn read(mut keys: Keys) -> Result<Self, SpecError> {
-        let path = keys.take_required("path", "path=/etc/chronik-agent/seeds")?.into();
+        let path = keys.take_required("path", "path=/etc/chronik-agent/seeds")?;
+        let path = expand_path(&path).map_err(|problem| keys.bad_value("path", &path, problem))?;
         Ok(Self { path, port: keys.take_port()? })
     }
 }
@@ -61,6 +60,10 @@ impl Source for List {
             names: Names::new(default_port),
             reading: Arc::new(Semaphore::new(1)),
         }))
+    }
+
+    fn check_files(&self) -> Result<Vec<String>, String> {
+        read(&self.path).map(|document| listed::problems(&document))
     }
 }
 
@@ -94,19 +97,10 @@ impl Provider {
     }
 }
 
-/// Reads the file. What is no file, such as a pipe, might never end.
+/// Reads the file. A pipe or a device would not give the same list at the next poll.
 fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let unreadable = |e: std::io::Error| format!("cannot be read: {e}");
-    if !std::fs::metadata(path).map_err(unreadable)?.is_file() {
-        return Err("is no file".to_owned());
-    }
-    let mut document = Vec::new();
-    let file = std::fs::File::open(path).map_err(unreadable)?;
-    file.take(LONGEST + 1).read_to_end(&mut document).map_err(unreadable)?;
-    if document.len() as u64 > LONGEST {
-        return Err(format!("is longer than {} MiB", LONGEST >> 20));
-    }
-    Ok(document)
+    let regular = std::fs::metadata(path).and_then(|metadata| text::require_regular(&metadata));
+    regular.and_then(|()| text::read_bytes(path, listed::LIMIT)).map_err(|e| format!("cannot be read: {e}"))
 }
 
 #[async_trait]

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, num::NonZeroU16, sync::Arc, time::Duration};
 use async_trait::async_trait;
 
 use crate::{
-    address::{Address, AddressFault, Host},
+    address::{self, Address, AddressFault, Host},
     checked,
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
     hosts::Names,
@@ -44,7 +44,7 @@ impl List {
     fn read(mut keys: Keys) -> Result<Self, SpecError> {
         let text = keys.take_required(ADDRS, "addrs=10.0.0.1:7946,node-2.example.com")?;
         let mut addrs = Vec::new();
-        for addr in text.split(|c: char| c == ',' || c.is_whitespace()).filter(|addr| !addr.is_empty()) {
+        for addr in address::words(address::without_brackets(&text)).map(address::authority) {
             let read: Address = addr.parse().map_err(|e| keys.bad_value(ADDRS, addr, e))?;
             if let Some(remedy) = fault_of(&read) {
                 return Err(keys.bad_value(ADDRS, addr, remedy));

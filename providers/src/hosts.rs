@@ -1,6 +1,7 @@
 //! Lists of addresses, some of which are names: the system's resolver looks them up.
 
 use std::{
+    collections::BTreeMap,
     net::SocketAddr,
     pin::pin,
     sync::atomic::{AtomicBool, Ordering},
@@ -54,11 +55,11 @@ impl Names {
             let answer = lookup(&addr.host, addr.port_or(default_port)).await;
             (place, answer)
         });
-        let mut answers = self.gather(lookups.buffer_unordered(LOOKUPS)).await;
+        let answers = self.gather(lookups.buffer_unordered(LOOKUPS)).await;
+        let mut answers = BTreeMap::from_iter(answers);
         let mut seeds = Seeds::default();
         for (place, addr) in list.iter().enumerate() {
-            let answer = answers.iter_mut().find(|(found, _)| *found == place);
-            match answer.map(|(_, answer)| std::mem::replace(answer, Ok(vec![]))) {
+            match answers.remove(&place) {
                 Some(Ok(addrs)) => seeds.addrs.extend(addrs),
                 Some(Err(problem)) => seeds.warnings.push(format!("{}: {problem}", addr.host)),
                 None => seeds.warnings.push(format!("{}: the name servers have not answered yet", addr.host)),
@@ -79,8 +80,10 @@ impl Names {
         let were_slow = self.are_slow.swap(are_slow, Ordering::Relaxed);
         if are_slow {
             let more = async {
-                while were_slow || !answers.iter().any(|(_, answer)| answer.is_ok()) {
+                let mut has_address = answers.iter().any(|(_, answer)| answer.is_ok());
+                while were_slow || !has_address {
                     let Some(answer) = lookups.next().await else { break };
+                    has_address |= answer.1.is_ok();
                     answers.push(answer);
                 }
             };

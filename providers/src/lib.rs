@@ -1,5 +1,7 @@
 //! Providers of seed addresses, and the specs that say which one to ask. A provider returns addresses and how long they
 //! hold, nothing else: it knows no node, no cluster and no quorum.
+//!
+//! The crate also has the input handling that it shares with the agent: [`text`] and [`expand_path`].
 
 mod address;
 #[cfg(feature = "aws")]
@@ -27,17 +29,20 @@ mod listed;
 #[cfg(any(feature = "aws", feature = "exec", test))]
 mod masking;
 mod nearest;
+mod path;
 mod registration;
 mod registry;
 #[cfg(feature = "aws")]
 mod secret;
 mod spec;
+pub mod text;
 
 pub use crate::{
     address::{Address, AddressFault, Host, HostName, parse_port},
     checked::Reach,
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Instance, Seeds},
     nearest::nearest,
+    path::expand_path,
     registry::Spec,
     spec::{error::SpecError, pairs::GrammarFault},
 };

@@ -1,17 +1,40 @@
 //! Documents that list addresses, as people, programs and Prometheus write them.
 
-use std::num::NonZeroU16;
+use std::{collections::BTreeSet, num::NonZeroU16};
 
 use serde_json::Value;
 
-use crate::{address::Address, discovery::Seeds, hosts::Names, line::short};
+use crate::{
+    address::{self, Address},
+    checked::MAX_ADDRS,
+    discovery::Seeds,
+    hosts::Names,
+    line::short,
+    text,
+};
+
+/// Size limit of a document: [`MAX_ADDRS`] names of the maximum length, which is 253.
+pub(crate) const LIMIT: usize = 4 << 20;
+
+/// Limit on the values in a JSON document, which take many times their size in memory. Allows one Prometheus group with a few
+/// labels for each address.
+const MAX_JSON_VALUES: usize = 8 * MAX_ADDRS;
+
+/// Number of invalid words that are reported individually.
+const MAX_REPORTED: usize = 8;
+
+/// Parses a document without resolving names, and returns its problems.
+#[cfg(feature = "file")]
+pub(crate) fn problems(document: &[u8]) -> Vec<String> {
+    Listed::read(document).map_or_else(|problem| vec![problem], |listed| listed.warnings)
+}
 
 /// Reads a document, and looks up the names in it. `port` is the port of all addresses, in place of theirs.
 ///
 /// # Errors
 /// Completes "the document ".
 pub(crate) async fn seeds(document: &[u8], port: Option<NonZeroU16>, names: &Names) -> Result<Seeds, String> {
-    let Listed { mut addrs, mut warnings } = Listed::read(document)?;
+    let Listed { mut addrs, mut warnings, .. } = Listed::read(document)?;
     if addrs.is_empty() {
         return Ok(Seeds::default());
     }
@@ -31,44 +54,77 @@ struct Listed {
     addrs: Vec<Address>,
     /// Words that are no addresses, one line each.
     warnings: Vec<String>,
+    /// The words of `addrs`, to skip duplicates.
+    seen: BTreeSet<String>,
+    /// Number of words that are not addresses.
+    invalid: usize,
+    /// True if there are more than [`MAX_ADDRS`] addresses.
+    is_truncated: bool,
 }
 
 impl Listed {
-    /// Reads a document: addresses with commas, blanks or line ends between them, and comments behind `#`; or JSON, a list of
-    /// addresses or of Prometheus' groups with `targets`.
+    /// Parses a document: lines of addresses or DNS records, a JSON list of addresses, or Prometheus groups with `targets`.
     ///
     /// # Errors
-    /// Completes "the document ": it lists nothing that can be read. `[]` lists nothing either, and is no error: a document
-    /// that is empty may be about to be written, or a program's that has failed.
+    /// Completes "the document ": it has no valid address. `[]` is not an error, but an empty document is, because it may be
+    /// half written or come from a program that failed.
     fn read(document: &[u8]) -> Result<Self, String> {
-        let text = std::str::from_utf8(document).map_err(|e| {
-            let line = document[..e.valid_up_to()].iter().filter(|byte| **byte == b'\n').count() + 1;
-            format!("has bytes in line {line} that are no text")
-        })?;
+        let text = text::decode_commented(document).map_err(|e| format!("cannot be read: {e}"))?;
         let mut listed = Self::default();
-        if is_json(text) {
-            let list = serde_json::from_str(text)
-                .map_err(|e| format!("has no JSON in it: line {}, column {}", e.line(), e.column()))?;
-            if listed.take_json(&list)? == 0 {
+        if is_json(&text) {
+            if listed.take_json(&parse_json(&text)?)? == 0 {
                 return Ok(listed);
             }
         } else {
-            for (line, number) in text.lines().zip(1..) {
-                let line = line.split('#').next().unwrap_or_default();
-                let words = line.split(|c: char| c == ',' || c.is_whitespace());
-                for word in words.filter(|word| !word.is_empty()) {
-                    listed.take(word, &format!("line {number}: "));
+            for (line, number) in address::without_brackets(&text).lines().zip(1..) {
+                listed.take_line(line, number);
+                if listed.is_truncated {
+                    break;
                 }
             }
         }
-        match listed {
-            Self { addrs, warnings } if addrs.is_empty() && warnings.is_empty() => {
-                Err("lists no address".to_owned())
+        if listed.invalid > MAX_REPORTED {
+            listed.warnings.push(format!("{} more words are not addresses", listed.invalid - MAX_REPORTED));
+        }
+        if listed.is_truncated {
+            listed
+                .warnings
+                .push(format!("more than {MAX_ADDRS} addresses: only the first {MAX_ADDRS} are used"));
+        }
+        match (listed.addrs.is_empty(), listed.warnings.is_empty()) {
+            (true, true) => Err("lists no address".to_owned()),
+            (true, false) => Err(format!("lists no address: {}", listed.warnings.join("; "))),
+            (false, _) => Ok(listed),
+        }
+    }
+
+    fn take_line(&mut self, line: &str, number: usize) {
+        let line = without_comment(line);
+        // The longest DNS record that is recognised has eight fields.
+        let fields: Vec<_> = line.split_whitespace().take(9).collect();
+        let is_number = |field: &&str| field.parse::<u16>().is_ok();
+        match fields[..] {
+            // An SRV record from `dig +short`, `dig` or `host`. The target `.` means that the service is not offered.
+            [priority, weight, port, target]
+            | [_, _, "IN", "SRV", priority, weight, port, target]
+            | [_, "has", "SRV", "record", priority, weight, port, target]
+                if [priority, weight, port].iter().all(is_number) =>
+            {
+                if target != "." {
+                    self.take(&format!("{target}:{port}"), Some(number));
+                }
             }
-            Self { addrs, warnings } if addrs.is_empty() => {
-                Err(format!("lists no address: {}", warnings.join("; ")))
+            [_, _, "IN", "A" | "AAAA", ip]
+            | [_, "has", "address", ip]
+            | [_, "has", "IPv6", "address", ip] => {
+                self.take(ip, Some(number));
             }
-            listed => Ok(listed),
+            [_, _, "IN", "CNAME" | "NS", _] => {}
+            // The dashes are those of a YAML list.
+            _ => {
+                let words = address::words(line).filter(|word| !matches!(*word, "-" | "---"));
+                words.for_each(|word| self.take(word, Some(number)));
+            }
         }
     }
 
@@ -82,21 +138,53 @@ impl Listed {
                 None => std::slice::from_ref(item),
             };
             for target in targets {
-                self.take(target.as_str().ok_or(fault)?, "");
+                self.take(target.as_str().ok_or(fault)?.trim(), None);
                 words += 1;
             }
         }
         Ok(words)
     }
 
-    fn take(&mut self, word: &str, place: &str) {
+    fn take(&mut self, word: &str, line: Option<usize>) {
+        if self.is_truncated {
+            return;
+        }
+        let word = address::authority(word);
         match word.parse() {
-            Ok(addr) => self.addrs.push(addr),
+            Ok(_) if self.seen.contains(word) => {}
+            Ok(_) if self.addrs.len() == MAX_ADDRS => self.is_truncated = true,
+            Ok(addr) => {
+                self.seen.insert(word.to_owned());
+                self.addrs.push(addr);
+            }
+            Err(_) if self.invalid >= MAX_REPORTED => self.invalid += 1,
             Err(fault) => {
+                self.invalid += 1;
+                let place = line.map(|line| format!("line {line}: ")).unwrap_or_default();
+                let fault = match address::parse_port(word) {
+                    Ok(_) => "is a number, not an address: write a port as HOST:PORT".to_owned(),
+                    Err(_) => fault.to_string(),
+                };
                 self.warnings.push(format!("{place}`{}` {fault}", short(word)));
             }
         }
     }
+}
+
+/// Removes a comment: from `#` or ` //` to the end of the line, or a whole line that begins with `//` or, as in `dig`, with `;`.
+fn without_comment(line: &str) -> &str {
+    let line = line.trim_start();
+    if line.starts_with(';') || line.starts_with("//") {
+        return "";
+    }
+    ["#", " //", "\t//"].iter().fold(line, |line, mark| line.split_once(mark).map_or(line, |(kept, _)| kept))
+}
+
+fn parse_json(text: &str) -> Result<Value, String> {
+    if text.bytes().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count() > MAX_JSON_VALUES {
+        return Err(format!("has more than the limit of {MAX_JSON_VALUES} JSON values"));
+    }
+    serde_json::from_str(text).map_err(|e| format!("is not valid JSON: {e}"))
 }
 
 /// Tests whether a document is JSON. `[` begins an IPv6 address, too.
@@ -126,6 +214,12 @@ mod tests {
             "10.0.0.1:7946\nnode-2.example.com\n[fd00::1]:1\n",
             "# servers\r\n10.0.0.1:7946,node-2.example.com # two\r\n\r\n\t[fd00::1]:1",
             "10.0.0.1:7946 node-2.example.com [fd00::1]:1",
+            "\u{feff}10.0.0.1:7946\rnode-2.example.com;[fd00::1]:1\r10.0.0.1:7946",
+            "\"10.0.0.1:7946\"\n'node-2.example.com'\n\"[fd00::1]:1\"\n",
+            "['10.0.0.1:7946', 'node-2.example.com', '[fd00::1]:1']\n",
+            "---\n- 10.0.0.1:7946 // one\n// 10.0.0.9\n- node-2.example.com\n- '[fd00::1]:1'\n",
+            "http://10.0.0.1:7946/\nhttps://me:secret@node-2.example.com/path\ntcp://[fd00::1]:1\n",
+            ";; no reply from 10.0.0.53#53\n0 5 7946 10.0.0.1\n0 0 0 .\nnode-2.example.com\n[fd00::1]:1",
             r#"["10.0.0.1:7946", "node-2.example.com", "[fd00::1]:1"]"#,
             "[\n  {\"targets\": [\"10.0.0.1:7946\", \"node-2.example.com\"], \"labels\": {\"env\": \"prod\"}},\n  \
              {\"targets\": [\"[fd00::1]:1\"]}\n]\n",
@@ -137,6 +231,32 @@ mod tests {
         for empty in ["[]", " [ ]\n", r#"[{"targets": []}]"#] {
             assert_eq!(read(empty), Ok((vec![], vec![])), "{empty}");
         }
+    }
+
+    #[test]
+    fn dns_records_give_their_target() {
+        for (line, addr) in [
+            ("0 5 8301 node-2.test.", "node-2.test. 8301"),
+            ("_a._udp.test.\t30\tIN\tSRV\t0 5 8301 node-2.test.", "node-2.test. 8301"),
+            ("_a._udp.test has SRV record 0 5 8301 node-2.test.", "node-2.test. 8301"),
+            ("a.test. 30 IN CNAME b.test.\nb.test. 30 IN A 10.0.0.1", "10.0.0.1"),
+            ("a.test has IPv6 address fd00::1", "fd00::1"),
+        ] {
+            assert_eq!(read(line), Ok((vec![addr.to_owned()], vec![])), "{line}");
+        }
+    }
+
+    #[test]
+    fn long_lists_are_cut_with_a_warning() {
+        let (addrs, warnings) =
+            read(&(1..=20_000).map(|port| format!("a:{port} ")).collect::<String>()).unwrap();
+        assert_eq!((addrs.len(), addrs.last().unwrap().as_str()), (MAX_ADDRS, "a 16384"));
+        assert_eq!(warnings, ["more than 16384 addresses: only the first 16384 are used"]);
+        let (_, warnings) = read(&format!("a{}", " 8301".repeat(100))).unwrap();
+        assert_eq!(warnings[0], "line 1: `8301` is a number, not an address: write a port as HOST:PORT");
+        assert_eq!(warnings[MAX_REPORTED..], ["92 more words are not addresses"]);
+        let json = format!("[{}\"a\"]", "\"a\",".repeat(MAX_JSON_VALUES));
+        assert_eq!(read(&json).unwrap_err(), "has more than the limit of 131072 JSON values");
     }
 
     #[test]
@@ -154,7 +274,7 @@ mod tests {
             ("", "lists no address"),
             ("# nothing yet\n", "lists no address"),
             ("a:x", "lists no address: line 1: `a:x` has a bad port: a port is a number from 1 to 65535"),
-            (r#"["10.0.0.1""#, "has no JSON in it: line 1, column 11"),
+            (r#"["10.0.0.1""#, "is not valid JSON: EOF while parsing a list at line 1 column 11"),
             (
                 r#"{"targets": ["a"]}"#,
                 "is JSON, and no list of addresses: write [\"10.0.0.1:7946\"], or Prometheus' [{\"targets\": […]}]",
@@ -163,6 +283,6 @@ mod tests {
             assert_eq!(read(document), Err(fault.to_owned()), "{document}");
         }
         assert!(read("[1]").is_err() && read("[[]]").is_err() && read(r#"[{"a": 1}]"#).is_err());
-        assert_eq!(Listed::read(b"a\nb\xff"), Err("has bytes in line 2 that are no text".to_owned()));
+        assert!(Listed::read(b"a\nb\xff").unwrap_err().contains("line 2 is not valid UTF-8"));
     }
 }

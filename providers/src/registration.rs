@@ -14,7 +14,7 @@ use crate::{
 pub(crate) struct Registration {
     /// The keys that the provider takes.
     pub(crate) schema: &'static Schema,
-    /// Checks the values of a spec. Touches neither network nor files.
+    /// Checks the values of a spec. Opens no file and does not use the network.
     pub(crate) read: fn(Keys) -> Result<Arc<dyn Source>, SpecError>,
 }
 
@@ -27,4 +27,9 @@ pub(crate) trait Source: Send + Sync {
     /// # Errors
     /// [`SpecError::Secret`].
     fn connect(&self, default_port: u16) -> Result<Box<dyn Discover>, SpecError>;
+
+    /// Implements [`Spec::check_files`](crate::Spec::check_files).
+    fn check_files(&self) -> Result<Vec<String>, String> {
+        Ok(Vec::new())
+    }
 }

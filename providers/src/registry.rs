@@ -105,6 +105,15 @@ impl Spec {
         self.schema.provider
     }
 
+    /// Reads the local files that a poll would read, and returns warnings about their content. Runs no command and does not use the
+    /// network.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub fn check_files(&self) -> Result<Vec<String>, String> {
+        self.source.check_files()
+    }
+
     /// Makes the provider ready to be asked. Reads the secrets that the spec points to, and touches no network.
     ///
     /// `default_port` is the port of seeds that come without one.

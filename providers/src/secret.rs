@@ -51,7 +51,10 @@ impl SecretSource {
             Some(("env", "")) => fault("env: names no variable: write env:NAME"),
             Some(("env", name)) => Ok(Self::Env(name.to_owned())),
             Some(("file", "")) => fault("file: names no file: write file:PATH"),
-            Some(("file", path)) => Ok(Self::File(path.into())),
+            Some(("file", path)) => match crate::expand_path(path) {
+                Ok(path) => Ok(Self::File(path)),
+                Err(problem) => fault(&format!("{path} {problem}")),
+            },
             _ => Ok(Self::Given(Secret(value.to_owned()))),
         }
     }
@@ -62,7 +65,7 @@ impl SecretSource {
         let found = match self {
             Self::Given(secret) => return Ok(secret.clone()),
             Self::Env(name) => read_env(name).map_err(fault)?,
-            Self::File(path) => std::fs::read_to_string(path)
+            Self::File(path) => crate::text::read(path, crate::text::SECRET_LIMIT)
                 .map_err(|e| fault(format!("{} cannot be read: {e}", path.display())))?
                 .trim()
                 .to_owned(),

@@ -80,13 +80,13 @@ async fn what_is_no_list_is_told() {
         let error = fail(provider(path, "").as_ref()).await;
         assert_eq!(error.message, format!("{} {fault}", path.display()));
     };
-    says(&folder, "is no file").await;
+    says(&folder, "cannot be read: it is a directory, not a file").await;
     // A pipe that nobody writes to would hold a thread for ever, and a device may have no end.
-    says(Path::new("/dev/null"), "is no file").await;
+    says(Path::new("/dev/null"), "cannot be read: it is a device, not a file").await;
     fs::write(&path, "x".repeat((4 << 20) + 1)).unwrap();
-    says(&path, "is longer than 4 MiB").await;
+    says(&path, "cannot be read: it is larger than the limit of 4 MiB").await;
     fs::write(&path, b"\x7fELF\xff").unwrap();
-    says(&path, "has bytes in line 1 that are no text").await;
+    says(&path, "cannot be read: line 1 is not valid UTF-8; save it as UTF-8").await;
     fs::write(&path, "10.0.0.1\n10.0.0.2:http\n").unwrap();
     let seeds = provider(&path, "").discover().await.unwrap();
     let warning = "line 2: `10.0.0.2:http` has a bad port: a port is a number from 1 to 65535";

@@ -1,8 +1,9 @@
 //! The flags by which a command finds the agent's API.
 
-use std::path::PathBuf;
+use std::ffi::OsString;
 
-use clap::Args;
+use chronik_providers::{expand_path, text::unquoted};
+use clap::{Args, ValueHint};
 
 use super::client::Client;
 use crate::{
@@ -21,23 +22,27 @@ pub(crate) struct At {
           value_parser = first_http)]
     http: HttpAddr,
     /// The file with the token of the agent's API, where it has one
-    #[arg(long, value_name = "FILE", env = variable("http-token-file"), hide_env_values = true)]
-    http_token_file: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", env = variable("http-token-file"), hide_env_values = true, value_hint = ValueHint::FilePath)]
+    http_token_file: Option<OsString>,
 }
 
 impl At {
     /// A client of that agent.
     pub(super) fn client(&self) -> Result<Client, TokenError> {
         // `${NAME:-}` in a compose file leaves an empty variable behind.
-        let file = self.http_token_file.as_deref().filter(|file| !file.as_os_str().is_empty());
-        Ok(Client::new(self.http.clone(), file.map(Token::read_shared).transpose()?))
+        let file = self.http_token_file.as_deref().filter(|file| !file.is_empty());
+        let token = file.map(|file| {
+            let path = expand_path(file).map_err(|problem| TokenError { path: file.into(), problem })?;
+            Token::read_shared(&path)
+        });
+        Ok(Client::new(self.http.clone(), token.transpose()?))
     }
 }
 
 /// Reads the first of several addresses: an agent may listen at several, and its variable then names them all. An empty one
 /// counts as not given, like every variable.
 fn first_http(text: &str) -> Result<HttpAddr, String> {
-    let first = text.split(',').map(str::trim).find(|addr| !addr.is_empty());
+    let first = unquoted(text.trim()).split(',').map(str::trim).find(|addr| !addr.is_empty());
     value::http(first.unwrap_or(DEFAULT_HTTP))
 }
 

@@ -17,7 +17,7 @@ pub(super) fn is_agreed(yes: bool, output: &mut Output<'_>) -> io::Result<bool> 
     write!(output.err, "Go on? [y/N] ")?;
     output.err.flush()?;
     let mut answer = String::new();
-    stdin.lock().read_line(&mut answer)?;
+    io::Read::take(stdin.lock(), 1024).read_line(&mut answer)?;
     let agreed = matches!(answer.trim().to_lowercase().as_str(), "y" | "yes");
     if !agreed {
         writeln!(output.err, "nothing is done")?;

@@ -1,13 +1,13 @@
 //! `keys`: the keyrings of all members.
 
 use std::{
-    fs,
-    io::{self, Read as _},
+    io,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use bytes::Bytes;
+use chronik_providers::text::{self, SECRET_LIMIT};
 use clap::{Args, Subcommand};
 use zeroize::Zeroizing;
 
@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     api::keys::{InstallRequest, KeyIdRequest, KeysAnswer},
+    private_file,
     wire::Keyring,
 };
 
@@ -103,12 +104,12 @@ fn json<T: serde::Serialize>(request: &T) -> Vec<u8> {
 
 /// Reads the only key in `file`.
 fn key_in(file: &Path) -> Result<Zeroizing<String>, KeyFault> {
-    let mut text = Zeroizing::new(String::new());
-    if file == Path::new("-") {
-        io::stdin().lock().read_to_string(&mut text)?;
+    let bytes = if file == Path::new("-") {
+        private_file::read_from(io::stdin().lock(), SECRET_LIMIT)?
     } else {
-        fs::File::open(file)?.read_to_string(&mut text)?;
-    }
+        private_file::read_from(text::open(file)?, SECRET_LIMIT)?
+    };
+    let text = Zeroizing::new(text::decode_commented(&bytes)?);
     let keyring = Keyring::parse(&text)?;
     let count = keyring.ids().count();
     if count > 1 {

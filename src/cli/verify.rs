@@ -2,10 +2,11 @@
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    io,
     path::{Path, PathBuf},
 };
 
+use chronik_providers::text;
 use clap::Args;
 use serde::Deserialize;
 
@@ -17,6 +18,9 @@ use crate::{
     bootstrap::{Certificate, Terms},
     node::NodeId,
 };
+
+/// Size limit of each input. The response for 64 founders with long endpoints takes under 1 MiB.
+const FILE_LIMIT: usize = 2 << 20;
 
 /// The flags of `bootstrap verify`.
 #[derive(Debug, Args)]
@@ -49,9 +53,13 @@ pub(super) fn run(args: &VerifyArgs, output: &mut Output<'_>) -> Result<Outcome,
 }
 
 fn read(file: &Path) -> Result<String, ProofFault> {
-    let text =
-        if file == Path::new("-") { io::read_to_string(io::stdin()) } else { fs::read_to_string(file) };
-    text.map_err(ProofFault::File)
+    let bytes = if file == Path::new("-") {
+        let mut bytes = Vec::new();
+        text::read_into(io::stdin().lock(), FILE_LIMIT, &mut bytes).map(|()| bytes)
+    } else {
+        text::read_bytes(file, FILE_LIMIT)
+    };
+    bytes.and_then(|bytes| text::decode_commented(&bytes)).map_err(ProofFault::File)
 }
 
 fn certificate(text: &str) -> Result<Certificate, ProofFault> {
@@ -66,8 +74,11 @@ fn certificate(text: &str) -> Result<Certificate, ProofFault> {
 }
 
 fn ids(text: &str) -> Result<BTreeSet<NodeId>, ProofFault> {
-    let lines = text.lines().enumerate().map(|(at, line)| (at + 1, line.trim()));
-    let ids = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    let is_separator = |char: char| char.is_whitespace() || ",\"'[]".contains(char);
+    let ids = text.lines().zip(1..).flat_map(|(text, line)| {
+        let words = text.split('#').next().unwrap_or_default().split(is_separator);
+        words.filter(|word| !word.is_empty()).map(move |id| (line, id))
+    });
     ids.map(|(line, id)| id.parse().map_err(|error| ProofFault::Id { line, error })).collect()
 }
 
@@ -116,4 +127,20 @@ fn tell(
         writeln!(output.err, "{strangers} of these nodes are not among the ids that you gave")?;
     }
     Ok(strangers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_may_be_quoted_separated_by_commas_and_commented() {
+        let [a, b] = [1, 2].map(|n| format!("0191b3a0-0000-7000-8000-00000000000{n}"));
+        let both = BTreeSet::from([&a, &b].map(|id| id.parse().unwrap()));
+        for text in [format!("# ours\n{a} # db1\n\n {b}"), format!("{a},{b}"), format!("[\"{a}\", \"{b}\"]")]
+        {
+            assert_eq!(ids(&text).unwrap(), both, "{text}");
+        }
+        assert!(matches!(ids(&format!("{a}\ndb2")), Err(ProofFault::Id { line: 2, .. })));
+    }
 }

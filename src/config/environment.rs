@@ -1,37 +1,65 @@
-//! Variables of the environment that begin like those of the flags and set none of them: a misspelt one must not be passed over
-//! in silence, for it may be the one that encrypts.
+//! Environment variables that have the agent's prefix but set nothing. They cause a warning, or an error if they look like a typo
+//! that would leave the agent unprotected.
 
 use super::{
     error::ConfigError,
     flag::{Flag, variable},
     flags::FLAGS,
+    options::Options,
 };
 
 const PREFIX: &str = "CHRONIK_AGENT_";
+/// Number of wrong, missing or extra letters that still counts as a typo.
+const SLIP: usize = 2;
 
-/// Refuses a variable that looks like a misspelt one of ours, and tells of others with that prefix.
-pub(super) fn check(variables: &[String]) -> Result<(), ConfigError> {
-    let known = known();
+/// Rejects a variable that resembles the one of a setting which it is unsafe to miss.
+pub(super) fn check(variables: &[String], options: &Options) -> Result<(), ConfigError> {
+    let flags = FLAGS.iter().map(|flag| flag.name).chain(["config"]);
+    let critical: Vec<_> = flags.filter(|flag| is_unsafe_to_miss(flag, options)).map(variable).collect();
+    // `CLUSTER_IP` is a common name in Kubernetes, and not a typo of `CLUSTER_ID`.
+    let slips = unknown(variables).filter(|name| !name.ends_with("_IP"));
     let slips =
-        unknown(variables).filter_map(|name| Some((name, known.iter().find(|known| is_slip(name, known))?)));
+        slips.filter_map(|name| Some((name, critical.iter().find(|known| distance(name, known) <= SLIP)?)));
     let slips: Vec<_> = slips.map(|(name, known)| format!("{name} (did you mean `{known}`?)")).collect();
     if slips.is_empty() { Ok(()) } else { Err(ConfigError::UnknownVariables(slips.join(", "))) }
+}
+
+/// True if, for lack of this flag, the agent could run without encryption or authentication, bootstrap a second cluster, or start
+/// without its state.
+fn is_unsafe_to_miss(flag: &str, options: &Options) -> bool {
+    const RESTRICTIONS: [&str; 3] = ["join-only", "cluster-id", "founders"];
+    match flag {
+        "encrypt-key-file" | "require-encryption" => !options.is_given("encrypt-key-file"),
+        "config" | "http-token-file" | "state-dir" => !options.is_given(flag),
+        "cluster" => options.is_given("bootstrap-expect") && !options.is_given(flag),
+        _ if RESTRICTIONS.contains(&flag) => {
+            options.is_given("bootstrap-expect") && !RESTRICTIONS.iter().any(|flag| options.is_given(flag))
+        }
+        _ => false,
+    }
+}
+
+/// The known variable that `name` may be a typo of.
+pub(super) fn similar(name: &str) -> Option<String> {
+    let name = name.to_uppercase().replace('-', "_");
+    let distances = known().into_iter().map(|known| (distance(&name, &known), known));
+    distances.min().filter(|(distance, _)| *distance <= SLIP).map(|(_, known)| known)
 }
 
 /// The variables with our prefix that set nothing and are not known to be of another origin.
 pub(super) fn unknown(variables: &[String]) -> impl Iterator<Item = &str> {
     let known = known();
     let is_unknown = move |name: &&str| {
-        let rest = name.strip_prefix(PREFIX);
+        let upper = name.to_uppercase();
+        let rest = upper.strip_prefix(PREFIX);
         rest.is_some_and(|rest| !known.iter().any(|known| known == name) && !is_service_link(rest))
     };
     variables.iter().map(String::as_str).filter(is_unknown)
 }
 
-/// True if `word` is `known` but for two letters that are wrong, missing or too many.
-fn is_slip(word: &str, known: &str) -> bool {
+/// The Levenshtein distance.
+fn distance(word: &str, known: &str) -> usize {
     let (word, known): (Vec<_>, Vec<_>) = (word.chars().collect(), known.chars().collect());
-    // Levenshtein's distance, row by row.
     let mut row: Vec<usize> = (0..=known.len()).collect();
     for (at, letter) in word.iter().enumerate() {
         let mut diagonal = std::mem::replace(&mut row[0], at + 1);
@@ -41,7 +69,7 @@ fn is_slip(word: &str, known: &str) -> bool {
             row[column + 1] = changed.min(diagonal + 1).min(row[column] + 1);
         }
     }
-    row[known.len()] <= 2
+    row[known.len()]
 }
 
 fn known() -> Vec<String> {
@@ -61,7 +89,7 @@ mod tests {
 
     fn refused(names: &[&str]) -> Option<String> {
         let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
-        check(&names).err().map(|error| error.to_string())
+        check(&names, &Options::default()).err().map(|error| error.to_string())
     }
 
     #[test]
@@ -72,6 +100,29 @@ mod tests {
                         `CHRONIK_AGENT_ENCRYPT_KEY_FILE`?), CHRONIK_AGENT_CONFG (did you mean \
                         `CHRONIK_AGENT_CONFIG`?): correct or unset them";
         assert_eq!(refused(&["PATH", &wrong[0], &wrong[1], &wrong[2]]).as_deref(), Some(expected));
+    }
+
+    #[test]
+    fn a_typo_stops_the_agent_only_if_running_without_the_setting_is_unsafe() {
+        let bootstraps = ("bootstrap-expect", "3");
+        for (name, flags, stops) in [
+            ("BIN", &[][..], false),
+            ("LOG_LEVL", &[], false),
+            ("CLUSTER_IP", &[bootstraps], false),
+            ("ENCRYPT_KEYFILE", &[("encrypt-key-file", "/k")], false),
+            ("HTTP_TOKENFILE", &[], true),
+            ("STATEDIR", &[], true),
+            ("CLUSTR", &[], false),
+            ("CLUSTR", &[bootstraps], true),
+            ("JOINONLY", &[], false),
+            ("JOINONLY", &[bootstraps], true),
+            ("JOINONLY", &[bootstraps, ("join-only", "true")], false),
+        ] {
+            let options = Options::from_flags(flags.iter().copied());
+            assert_eq!(check(&[format!("{PREFIX}{name}")], &options).is_err(), stops, "{name} {flags:?}");
+        }
+        assert_eq!(similar("CHRONIK_AGENT_BIN").as_deref(), Some("CHRONIK_AGENT_BIND"));
+        assert_eq!(similar("chronik_agent_join").as_deref(), Some("CHRONIK_AGENT_JOIN"));
     }
 
     #[test]

@@ -2,72 +2,219 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use chronik_providers::nearest;
-use toml::{Table, Value};
+use chronik_providers::{
+    nearest,
+    text::{self, abridged},
+};
+use toml::{
+    Spanned,
+    de::{DeTable, DeValue},
+};
 
 use super::{
     error::ConfigError,
-    flag::{Flag, Takes},
+    flag::{Flag, Split, Takes, split_commas},
     flags::{FLAGS, named},
 };
 
-/// Reads the values in `text`, by flag. A list stands for a repeated flag, a table for its `KEY=VALUE` pairs.
-pub(super) fn parse(path: &Path, text: &str) -> Result<BTreeMap<&'static str, Vec<String>>, ConfigError> {
-    let file = || path.display().to_string();
-    let table: Table = text.parse().map_err(|error: toml::de::Error| ConfigError::File {
-        path: file(),
-        problem: error.to_string().trim_end().to_owned(),
-    })?;
-    let mut values = BTreeMap::new();
-    for (key, value) in table {
-        let Some(flag) = named(&key) else {
-            return Err(unknown(file(), key));
-        };
-        let texts = texts(flag, value).ok_or_else(|| ConfigError::File {
-            path: file(),
-            problem: match flag.takes {
-                Takes::Switch => format!("`{key}` must be true or false"),
-                Takes::One(_) => format!("`{key}` must be one text or number"),
-                Takes::Many(..) => format!("`{key}` must be a text or a list of texts"),
-                Takes::Pairs(..) => format!("`{key}` must be a list of `KEY=VALUE` texts or a table"),
-            },
-        })?;
-        values.insert(flag.name, texts);
-    }
-    Ok(values)
+/// Size limit of the file. The longest seed list that is accepted takes a quarter of it.
+const LIMIT: usize = 256 << 10;
+/// Length limit of a key in a message.
+const KEY_SHOWN: usize = 80;
+/// Number of warnings that are kept.
+const MAX_WARNINGS: usize = 16;
+/// Explains the error for any other table.
+const TABLES: &str = "settings belong at the top level, and only `tag` and `endpoint` are tables";
+
+/// The content of the file.
+#[derive(Debug, Default)]
+pub(super) struct Parsed {
+    /// The values by flag. A list stands for a repeated flag, a table for its `KEY=VALUE` pairs.
+    pub(super) values: BTreeMap<&'static str, Vec<String>>,
+    /// Probable mistakes that are not errors.
+    pub(super) warnings: Vec<String>,
 }
 
-fn unknown(path: String, key: String) -> ConfigError {
+/// Reads and parses the file.
+pub(super) fn read(path: &Path) -> Result<Parsed, ConfigError> {
+    let text = text::read_bytes(path, LIMIT).and_then(|bytes| text::decode_commented(&bytes));
+    parse(path, &text.map_err(|error| in_file(path, format!("cannot be read: {error}")))?)
+}
+
+fn in_file(path: &Path, problem: String) -> ConfigError {
+    ConfigError::File { path: path.display().to_string(), problem }
+}
+
+fn parse(path: &Path, source: &str) -> Result<Parsed, ConfigError> {
+    let table = DeTable::parse(source).map_err(|error| in_file(path, syntax_error(source, &error)))?;
+    let mut parser = Parser { path, source, warnings: Vec::new() };
+    if source.trim().is_empty() {
+        // A failed command or a truncated copy would otherwise silently drop every setting, including encryption.
+        parser.warnings.push(format!("--config {}: the file is empty", path.display()));
+    }
+    let mut values = BTreeMap::new();
+    for (key, value) in table.get_ref() {
+        let flag = named(key.get_ref()).ok_or_else(|| unknown(path, key.get_ref(), value.get_ref()))?;
+        values.insert(flag.name, parser.values(flag, value).map_err(|problem| in_file(path, problem))?);
+    }
+    Ok(Parsed { values, warnings: parser.warnings })
+}
+
+/// Describes a syntax error by its position and key. The rest of the line is not quoted, because it may hold a secret.
+fn syntax_error(source: &str, error: &toml::de::Error) -> String {
+    let (before, after) =
+        source.split_at(source.floor_char_boundary(error.span().map_or(0, |span| span.start)));
+    let start = before.rsplit('\n').next().unwrap_or_default();
+    let (number, column) = (before.matches('\n').count() + 1, start.chars().count() + 1);
+    let line = source[before.len() - start.len()..].lines().next().unwrap_or_default();
+    let key =
+        line.trim_start().split(|char: char| !char.is_ascii_alphanumeric() && !"-_.".contains(char)).next();
+    let key = key.filter(|key| named(&key.replace('_', "-")).is_some());
+    let key = key.map(|key| format!(" (`{key}`)")).unwrap_or_default();
+    let hint = match after
+        .chars()
+        .take_while(|char| *char != '\n')
+        .chain(start.chars())
+        .find(|char| !char.is_ascii())
+    {
+        _ if source.trim_start().starts_with('{') => "; the file must be TOML, not JSON".to_owned(),
+        Some(char) if !char.is_alphanumeric() => {
+            format!(
+                "; the line has the non-ASCII character U+{:04X}, perhaps a typographic quote or space",
+                u32::from(char)
+            )
+        }
+        _ if line.split('=').next().is_some_and(|key| key.contains(':')) => {
+            "; the file must be TOML (key = \"value\"), not YAML".to_owned()
+        }
+        _ => String::new(),
+    };
+    let message = abridged(error.message().trim_end(), 4 * KEY_SHOWN);
+    format!("TOML parse error at line {number}, column {column}{key}: {message}{hint}")
+}
+
+fn unknown(path: &Path, key: &str, value: &DeValue<'_>) -> ConfigError {
+    let key = abridged(key, KEY_SHOWN).into_owned();
     let names = FLAGS.iter().map(|flag| flag.name);
-    let remedy = match key.as_str() {
-        "config" | "check" => "it is a flag of the command line only".to_owned(),
+    let remedy = match (key.as_str(), value) {
+        ("config" | "check", _) => "it is a flag of the command line only".to_owned(),
+        (_, DeValue::Table(_)) => nearest(&key, ["tag", "endpoint"])
+            .map_or_else(|| TABLES.to_owned(), |known| format!("did you mean `{known}`?")),
         _ => nearest(&key, names.clone()).map_or_else(
             || format!("known keys: {}", names.collect::<Vec<_>>().join(", ")),
             |known| format!("did you mean `{known}`?"),
         ),
     };
-    ConfigError::UnknownKey { path, key, remedy }
+    ConfigError::UnknownKey { path: path.display().to_string(), key, remedy }
 }
 
-/// The texts that `value` stands for; `None` if the flag takes no value of that shape.
-fn texts(flag: &Flag, value: Value) -> Option<Vec<String>> {
-    match (flag.takes, value) {
-        (Takes::Many(..) | Takes::Pairs(..), Value::Array(values)) => values.into_iter().map(text).collect(),
-        (Takes::Pairs(..), Value::Table(table)) => {
-            let pair = |(key, value)| Some(format!("{key}={}", text(value)?));
-            table.into_iter().map(pair).collect()
+/// Converts TOML values to the texts that the flags take.
+struct Parser<'a> {
+    path: &'a Path,
+    source: &'a str,
+    warnings: Vec<String>,
+}
+
+impl Parser<'_> {
+    fn values(&mut self, flag: &Flag, value: &Spanned<DeValue<'_>>) -> Result<Vec<String>, String> {
+        let key = flag.name;
+        let item = |item: &Spanned<DeValue<'_>>| {
+            self.scalar(item).filter(|_| matches!(flag.takes, Takes::Switch) || !item.get_ref().is_bool())
+        };
+        let values: Option<Vec<_>> = match (flag.takes, value.get_ref()) {
+            (Takes::Pairs(..), DeValue::Table(table)) => return self.pairs(flag, "", table),
+            (_, DeValue::Table(_)) => return Err(format!("`{key}` is a table, but {TABLES}")),
+            (Takes::Many(..) | Takes::Pairs(..), DeValue::Array(items)) => items.iter().map(item).collect(),
+            _ => item(value).map(|text| vec![text]),
+        };
+        let values = values.ok_or_else(|| match flag.takes {
+            Takes::Switch => format!("`{key}` must be true or false"),
+            Takes::One(_) => format!("`{key}` must be one text or number"),
+            Takes::Many(..) => format!("`{key}` must be a text or a list of texts"),
+            Takes::Pairs(..) => format!("`{key}` must be a list of `KEY=VALUE` texts or a table"),
+        })?;
+        if !matches!(flag.takes, Takes::Many(_, Split::Comma) | Takes::Pairs(_, Split::Comma)) {
+            return Ok(values);
         }
-        (Takes::Switch, Value::Boolean(on)) => Some(vec![on.to_string()]),
-        (_, value) => Some(vec![text(value)?]),
+        // Commas separate values as on the command line, unless they are part of one, such as a socket path.
+        let split: Vec<_> = values.iter().flat_map(|value| split_commas(value)).collect();
+        Ok(if split.is_empty() || (flag.accepts(&values) && !flag.accepts(&split)) { values } else { split })
+    }
+
+    /// Flattens a table into `KEY=VALUE` texts. TOML parses a key with dots as nested tables.
+    fn pairs(&mut self, flag: &Flag, prefix: &str, table: &DeTable<'_>) -> Result<Vec<String>, String> {
+        let mut pairs = Vec::new();
+        for (key, value) in table {
+            // No valid key is this long, and a long prefix would be copied for every key below it.
+            let name = format!("{prefix}{}", abridged(key.get_ref(), KEY_SHOWN));
+            if let DeValue::Table(inner) = value.get_ref() {
+                pairs.extend(self.pairs(flag, &format!("{}.", abridged(&name, KEY_SHOWN)), inner)?);
+                continue;
+            }
+            let text = self.scalar(value);
+            self.check_placement(flag, key.get_ref(), key.span().start, text.as_deref())?;
+            let text = text.ok_or_else(|| format!("`{}.{name}` must be one value, not a list", flag.name))?;
+            pairs.push(format!("{name}={text}"));
+        }
+        Ok(pairs)
+    }
+
+    /// Detects a setting that was appended below a `[table]` header, where TOML makes it part of that table.
+    ///
+    /// This is an error if the setting protects the cluster, or if the line is invalid in the table. Otherwise it is a warning, because
+    /// names such as `role` and `cluster` are also legitimate tags.
+    fn check_placement(
+        &mut self,
+        table: &Flag,
+        key: &str,
+        at: usize,
+        value: Option<&str>,
+    ) -> Result<(), String> {
+        let Some(setting) = named(&key.to_lowercase().replace('_', "-")) else { return Ok(()) };
+        let before = self.source[..at].trim_end_matches([' ', '\t']);
+        // Inline tables and dotted keys name their table on the same line, so they are deliberate.
+        if !before.ends_with('\n') {
+            return Ok(());
+        }
+        let (name, is_protective) = (table.name, is_protective(setting));
+        let message = || {
+            format!(
+                "line {}: `{key}` is below a [{name}] header, so it is read as part of `{name}` and not as a setting; \
+                 move it above the first header, or write `{name} = [\"{key}=…\"]` if this is intended",
+                before.matches('\n').count() + 1
+            )
+        };
+        match value.filter(|value| !is_protective && table.accepts(&[format!("{key}={value}")])) {
+            None => return Err(message()),
+            Some(value) => {
+                let is_plausible =
+                    setting.name.contains('-') || setting.accepts(&split_commas(value).collect::<Vec<_>>());
+                if is_plausible && self.warnings.len() < MAX_WARNINGS {
+                    self.warnings.push(format!("--config {}: {}", self.path.display(), message()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The text of a single value. Floats and dates keep their spelling, so that version `1.10` does not become `1.1`.
+    fn scalar(&self, value: &Spanned<DeValue<'_>>) -> Option<String> {
+        let written = || self.source[value.span()].to_owned();
+        match value.get_ref() {
+            DeValue::String(text) => Some(text.to_string()),
+            DeValue::Integer(number) => Some(
+                i64::from_str_radix(number.as_str(), number.radix())
+                    .map_or_else(|_| written(), |it| it.to_string()),
+            ),
+            DeValue::Float(_) | DeValue::Boolean(_) | DeValue::Datetime(_) => Some(written()),
+            DeValue::Array(_) | DeValue::Table(_) => None,
+        }
     }
 }
 
-fn text(value: Value) -> Option<String> {
-    match value {
-        Value::String(text) => Some(text),
-        Value::Integer(number) => Some(number.to_string()),
-        Value::Float(_) | Value::Boolean(_) | Value::Datetime(_) | Value::Array(_) | Value::Table(_) => None,
-    }
+/// True if ignoring the setting would disable encryption or authentication, or allow a second cluster.
+fn is_protective(setting: &Flag) -> bool {
+    setting.name.ends_with("-file") || matches!(setting.name, "require-encryption" | "join-only" | "founders")
 }
 
 #[cfg(test)]
@@ -75,7 +222,7 @@ mod tests {
     use super::*;
 
     fn parsed(text: &str) -> Result<BTreeMap<&'static str, Vec<String>>, String> {
-        parse(Path::new("agent.toml"), text).map_err(|error| error.to_string())
+        parse(Path::new("agent.toml"), text).map(|parsed| parsed.values).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -94,6 +241,72 @@ mod tests {
         ];
         let expected = expected.map(|(name, values)| (name, values.into_iter().map(str::to_owned).collect()));
         assert_eq!(values, Ok(BTreeMap::from(expected)));
+    }
+
+    #[test]
+    fn values_keep_their_meaning() {
+        for (text, flag, expected) in [
+            (
+                "[tag]\nssd = true\nv = 1.10\nw = 2024-01-02\nx = 0x10",
+                "tag",
+                "ssd=true v=1.10 w=2024-01-02 x=16",
+            ),
+            ("[tag]\ntopology.zone = 'a'\n[tag.k8s]\nio.app = 'b'", "tag", "k8s.io.app=b topology.zone=a"),
+            ("tag = 'a=1,2'", "tag", "a=1,2"),
+            ("join = '10.0.0.1, 10.0.0.2,'", "join", "10.0.0.1 10.0.0.2"),
+            ("http = ['unix:/a,127.0.0.1:1']", "http", "unix:/a 127.0.0.1:1"),
+            ("http = 'unix:/a,b'", "http", "unix:/a,b"),
+        ] {
+            assert_eq!(parsed(text).unwrap()[flag].join(" "), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_setting_below_a_table_header_is_reported() {
+        let outcome = |text: &str| match parse(Path::new("agent.toml"), text) {
+            Ok(parsed) => ("accepted", parsed.warnings.concat()),
+            Err(error) => ("rejected", error.to_string()),
+        };
+        for (table, line, expected) in [
+            ("tag", "encrypt-key-file = '/k'", "rejected"),
+            ("tag", "  Require_Encryption = true", "rejected"),
+            ("tag", "retry-join = ['a']", "rejected"),
+            ("tag.topology", "http-token-file = '/t'", "rejected"),
+            ("endpoint", "cluster = 'blue'", "rejected"),
+            ("endpoint", "bootstrap-expect = 3", "accepted"),
+            ("tag", "cluster = 'blue'", "accepted"),
+            ("tag", "role = 'observer'", "accepted"),
+        ] {
+            let (result, message) = outcome(&format!("[{table}]\n{line}\n"));
+            let key = line.split_whitespace().next().unwrap();
+            assert!(
+                result == expected && message.contains(&format!("line 2: `{key}` is below")),
+                "{line}: {message}"
+            );
+        }
+        for deliberate in
+            ["[tag]\nrole = 'db'", "tag = { cluster = 'a' }", "tag.cluster = 'a'", "tag = ['join-only=1']"]
+        {
+            assert_eq!(outcome(deliberate), ("accepted", String::new()), "{deliberate}");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_cause_without_quoting_values() {
+        for (text, cause) in [
+            ("retry-join = \"secret_access_key=hush", "line 1, column 37 (`retry-join`)"),
+            ("cluster = 'a'\ncluster = 'hush'", "line 2, column 1 (`cluster`): duplicate key"),
+            ("cluster = “hush”", "U+201C"),
+            ("{\"cluster\": \"hush\"}", "not JSON"),
+            ("cluster: hush", "not YAML"),
+            ("[agent]\ncluster = 'hush'", TABLES),
+            ("[server]\nkind = 'hush'", TABLES),
+            ("[tags]\nzone = 'hush'", "did you mean `tag`?"),
+            ("[tag]\nzones = ['hush']", "`tag.zones` must be one value"),
+        ] {
+            let error = parsed(text).unwrap_err();
+            assert!(error.contains(cause) && !error.contains("hush"), "{text}: {error}");
+        }
     }
 
     #[test]

@@ -2,7 +2,12 @@
 
 use std::path::PathBuf;
 
+use chronik_providers::text::abridged;
+
 use super::{draft::Draft, error::ConfigError};
+
+/// Length limit of a value, and of the problem with it, in an error message.
+const SHOWN_MAX: usize = 400;
 
 /// One setting of the agent: it knows its name, its help, and how to set and to show its value.
 #[derive(Debug)]
@@ -59,6 +64,12 @@ impl Flag {
     /// The value in `draft`, as texts that would set it; none if it is unset. Secrets are masked.
     pub fn show(&self, draft: &Draft) -> Vec<String> {
         (self.show)(draft)
+    }
+
+    /// True if these are valid values for the flag.
+    pub(super) fn accepts(&self, values: &[String]) -> bool {
+        let given = Given { flag: self.name, values: values.to_vec(), origin: Origin::Flag };
+        (self.set)(&mut Draft::default(), &given).is_ok()
     }
 
     /// The placeholder of the value in the help text.
@@ -141,11 +152,12 @@ impl Given {
     /// The values, each checked.
     pub(super) fn all<T>(&self, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, ConfigError> {
         let parsed = self.values.iter().map(|value| {
-            parse(value).map_err(|problem| ConfigError::Value {
+            let parsed = parse(value).or_else(|problem| parse_leniently(value, &parse).ok_or(problem));
+            parsed.map_err(|problem| ConfigError::Value {
                 flag: self.flag,
-                value: value.clone(),
+                value: abridged(value, SHOWN_MAX).into_owned(),
                 origin: self.origin(),
-                problem,
+                problem: abridged(&problem, SHOWN_MAX).into_owned(),
             })
         });
         parsed.collect()
@@ -167,4 +179,17 @@ impl Given {
             Origin::File(path) => path.display().to_string(),
         }
     }
+}
+
+/// Retries a value that is invalid as written: without surrounding whitespace, then in lower case unless it may hold a path or a
+/// command.
+fn parse_leniently<T>(value: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
+    let value = value.trim();
+    let lower = || (!value.contains(['/', '=', ':'])).then(|| value.to_ascii_lowercase());
+    parse(value).ok().or_else(|| parse(&lower()?).ok())
+}
+
+/// Splits a comma-separated list, and drops empty items.
+pub(super) fn split_commas(list: &str) -> impl Iterator<Item = String> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned)
 }

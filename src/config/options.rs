@@ -7,12 +7,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use chronik_providers::text::unquoted;
 use clap::{Arg, ArgAction, ArgMatches, Command, ValueHint, parser::ValueSource};
 
 use super::{
     draft::Draft,
     error::ConfigError,
-    flag::{Flag, Given, Origin, Split, Takes, variable},
+    flag::{Flag, Given, Origin, Split, Takes, split_commas, variable},
     flags::{FLAGS, heading},
 };
 
@@ -35,6 +36,11 @@ impl Options {
             }
         }
         Ok(())
+    }
+
+    /// True if any source sets this flag.
+    pub(super) fn is_given(&self, flag: &str) -> bool {
+        self.given.contains_key(flag) || (flag == "config" && self.config.is_some())
     }
 
     /// Source of each value that is given.
@@ -148,20 +154,28 @@ impl clap::FromArgMatches for Options {
 
 /// The texts for one flag. An empty environment variable counts as unset: that is how `${NAME:-}` in a compose file ends.
 fn given(flag: &Flag, matches: &ArgMatches) -> Option<Given> {
-    let values: Vec<String> = matches.get_many::<String>(flag.name)?.cloned().collect();
+    let mut values: Vec<String> = matches.get_many::<String>(flag.name)?.cloned().collect();
     if matches.value_source(flag.name) != Some(ValueSource::EnvVariable) {
+        // A script that builds a list often leaves a trailing comma.
+        let is_list = matches!(flag.takes, Takes::Many(_, Split::Comma) | Takes::Pairs(_, Split::Comma));
+        if is_list && values.iter().any(|value| !value.trim().is_empty()) {
+            values.retain(|value| !value.trim().is_empty());
+        }
         return Some(Given { flag: flag.name, values, origin: Origin::Flag });
     }
-    let values = values.iter().flat_map(|value| match flag.takes {
+    // Undoes clap's split at commas, because `docker run --env-file` keeps the quotes around the whole value.
+    let variable = values.join(",");
+    let text = unquoted(variable.trim());
+    let values = match flag.takes {
         Takes::Many(_, Split::InVariable(separator)) | Takes::Pairs(_, Split::InVariable(separator)) => {
-            split_unquoted(value, separator)
+            split_unquoted(text, separator)
         }
-        // Clap has split it.
-        Takes::Many(_, Split::Comma) | Takes::Pairs(_, Split::Comma) | Takes::Switch | Takes::One(_) => {
-            vec![value.clone()]
-        }
-    });
-    let values = values.map(|value| value.trim().to_owned()).filter(|value| !value.is_empty());
+        Takes::Many(_, Split::Comma) | Takes::Pairs(_, Split::Comma) => split_commas(text).collect(),
+        // A path keeps its quotes until it is known that no such file exists.
+        Takes::One("FILE" | "DIR") if !text.is_empty() => vec![variable.clone()],
+        Takes::Switch | Takes::One(_) => vec![text.to_owned()],
+    };
+    let values = values.iter().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty());
     let values: Vec<String> = values.collect();
     (!values.is_empty()).then_some(Given { flag: flag.name, values, origin: Origin::Environment })
 }

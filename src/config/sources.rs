@@ -1,8 +1,9 @@
 //! The sources of a configuration, which are read again while an agent runs: the command line, the environment, the file, and what
 //! operators have said since the start.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, os::unix::fs::FileTypeExt as _, path::PathBuf};
 
+use chronik_providers::expand_path;
 use tracing_subscriber::filter::Targets;
 
 use super::{
@@ -50,6 +51,8 @@ pub struct Sources {
     given: Options,
     /// Both, with the file.
     read: Options,
+    /// Warnings about the file.
+    warnings: Vec<String>,
     host: Host,
     said: Said,
 }
@@ -60,9 +63,21 @@ impl Sources {
     /// # Errors
     /// The first mistake, with flag, value and remedy.
     pub fn read(given: Options, host: Host) -> Result<Self, ConfigError> {
-        environment::check(&host.variables)?;
-        let read = with_file(&given)?;
-        Ok(Self { given, read, host, said: Said::default() })
+        let (read, warnings) = with_file(&given)?;
+        environment::check(&host.variables, &read)?;
+        Ok(Self { given, read, warnings, host, said: Said::default() })
+    }
+
+    /// Probable mistakes that do not stop the agent: ignored variables, and keys that seem misplaced in the file.
+    pub fn warnings(&self) -> Vec<String> {
+        let variables = environment::unknown(&self.host.variables).map(|name| {
+            let hint = environment::similar(name).map(|known| format!(" (did you mean `{known}`?)"));
+            format!(
+                "{name}{}: no flag has the name of this variable: correct it, or unset it",
+                hint.unwrap_or_default()
+            )
+        });
+        variables.chain(self.warnings.iter().cloned()).collect()
     }
 
     /// Reads the file again.
@@ -70,7 +85,16 @@ impl Sources {
     /// # Errors
     /// The first mistake, with flag, value and remedy.
     pub fn reread(&self) -> Result<Self, ConfigError> {
-        Ok(Self { read: with_file(&self.given)?, ..self.clone() })
+        // A pipe is empty the second time, which would reset every setting.
+        let metadata = config_path(&self.given)?.and_then(|path| path.metadata().ok());
+        if metadata.is_some_and(|metadata| metadata.file_type().is_fifo()) {
+            return Ok(self.clone());
+        }
+        let (read, warnings) = with_file(&self.given)?;
+        for warning in &warnings {
+            tracing::warn!("possible configuration mistake: {warning}");
+        }
+        Ok(Self { read, warnings, ..self.clone() })
     }
 
     /// These sources, and over them tags and a level of the log; the word `configured` takes back what was said of that.
@@ -113,14 +137,18 @@ impl Sources {
     }
 }
 
-fn with_file(given: &Options) -> Result<Options, ConfigError> {
+fn config_path(given: &Options) -> Result<Option<PathBuf>, ConfigError> {
+    let Some(path) = &given.config else { return Ok(None) };
+    expand_path(path)
+        .map(Some)
+        .map_err(|problem| ConfigError::File { path: path.display().to_string(), problem })
+}
+
+/// The options with the file's values added, and warnings about the file.
+fn with_file(given: &Options) -> Result<(Options, Vec<String>), ConfigError> {
     let mut options = given.clone();
-    if let Some(path) = &given.config {
-        let text = std::fs::read_to_string(path).map_err(|error| ConfigError::File {
-            path: path.display().to_string(),
-            problem: format!("cannot be read: {error}"),
-        })?;
-        options.add_from_file(path, file::parse(path, &text)?);
-    }
-    Ok(options)
+    let Some(path) = config_path(given)? else { return Ok((options, Vec::new())) };
+    let file::Parsed { values, warnings } = file::read(&path)?;
+    options.add_from_file(&path, values);
+    Ok((options, warnings))
 }

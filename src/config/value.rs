@@ -7,7 +7,7 @@ use std::{
     str::FromStr,
 };
 
-use chronik_providers::{Address, Host, nearest, parse_port};
+use chronik_providers::{Address, Host, expand_path, nearest, parse_port};
 use ipnet::IpNet;
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
@@ -101,10 +101,11 @@ fn split_port(text: &str) -> (&str, Option<&str>) {
 
 pub(crate) fn http(text: &str) -> Result<HttpAddr, String> {
     if let Some(path) = text.strip_prefix("unix:") {
+        let path = expand_path(path)?;
         // sun_path has 108 bytes with its final zero, and the socket is first made beside its place with a suffix.
-        return match path.len() {
+        return match path.as_os_str().len() {
             0 => Err("names no path; write unix:/run/chronik-agent.sock".to_owned()),
-            1..=100 => Ok(HttpAddr::Unix(PathBuf::from(path))),
+            1..=100 => Ok(HttpAddr::Unix(path)),
             _ => Err("is longer than the 100 bytes that a socket's path may have".to_owned()),
         };
     }
@@ -176,23 +177,39 @@ pub(super) fn usual_log_level() -> Targets {
 /// A level, or directives by module; a bare unknown word would silently be taken for a module's name.
 pub(super) fn log_level(text: &str) -> Result<Targets, String> {
     let levels = ["error", "warn", "info", "debug", "trace", "off"];
-    let level = |word: &str| levels.contains(&word.to_lowercase().as_str());
-    let directives: Vec<_> = text.split(',').map(str::trim).collect();
-    let is_good = |directive: &str| match directive.split_once('=') {
-        Some((module, word)) => !module.is_empty() && !word.is_empty(),
-        None => level(directive),
+    let level = |word: &str| match word.trim().to_lowercase().as_str() {
+        "warning" => "warn".to_owned(),
+        "err" => "error".to_owned(),
+        word => word.to_owned(),
     };
-    let bad = directives.iter().find(|directive| !is_good(directive));
-    match bad {
-        Some(word) => Err(format!(
+    let directive = |word: &str| match word.split_once('=') {
+        // Modules are named after the crate, `chronik_agent`, and not after the program.
+        Some((module, word)) if !module.is_empty() && !word.is_empty() => {
+            Some(format!("{}={}", module.trim().replace('-', "_"), level(word)))
+        }
+        Some(_) => None,
+        None => Some(level(word)).filter(|level| levels.contains(&level.as_str())),
+    };
+    let directives = text.split(',').map(str::trim).map(|word| directive(word).ok_or(word));
+    let directives: Vec<_> = directives.collect::<Result<_, _>>().map_err(|word| {
+        format!(
             "has no level `{word}`; write one of {}, or directives such as info,chronik_agent=debug",
             levels.join(", ")
-        )),
-        None => directives
-            .join(",")
-            .parse()
-            .map_err(|error| format!("cannot be read: {error}; write for instance info,chronik_agent=debug")),
-    }
+        )
+    })?;
+    let targets: Targets = directives
+        .join(",")
+        .parse()
+        .map_err(|error| format!("cannot be read: {error}; write for instance info,chronik_agent=debug"))?;
+    // Directives that match nothing in the agent, perhaps through a typo, must not silence even its errors.
+    let covers_agent =
+        targets.default_level().is_some() || targets.iter().any(|(module, _)| is_own_module(module));
+    Ok(if covers_agent { targets } else { targets.with_default(Level::INFO) })
+}
+
+fn is_own_module(module: &str) -> bool {
+    let first = module.split("::").next().unwrap_or(module);
+    ["chronik_agent", "chronik_core", "chronik_providers"].iter().any(|own| own.starts_with(first))
 }
 
 /// A name or an id with a rule of its own.
@@ -230,7 +247,11 @@ pub(super) fn seed_gate(text: &str) -> Result<SeedGate, String> {
 }
 
 pub(super) fn truth(text: &str) -> Result<bool, String> {
-    text.parse().map_err(|_| "is neither true nor false".to_owned())
+    match text {
+        "true" | "yes" | "on" | "1" => Ok(true),
+        "false" | "no" | "off" | "0" => Ok(false),
+        _ => Err("is neither true nor false".to_owned()),
+    }
 }
 
 /// An address of another agent. Names are not looked up here, since they may come to mean another address.
@@ -241,11 +262,11 @@ pub(super) fn seed_addr(text: &str) -> Result<SocketAddr, String> {
 }
 
 pub(super) fn file_name(text: &str) -> Result<PathBuf, String> {
-    if text.is_empty() { Err("names no file".to_owned()) } else { Ok(PathBuf::from(text)) }
+    if text.is_empty() { Err("names no file".to_owned()) } else { expand_path(text) }
 }
 
 pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
-    if text.is_empty() { Err("names no directory".to_owned()) } else { Ok(PathBuf::from(text)) }
+    if text.is_empty() { Err("names no directory".to_owned()) } else { expand_path(text) }
 }
 
 #[cfg(test)]
@@ -275,6 +296,18 @@ mod tests {
             assert!(log_level(text).unwrap_err().starts_with("has no level"), "{text}");
         }
         assert!(log_level("info, chronik_agent=debug").is_ok());
+    }
+
+    #[test]
+    fn common_spellings_of_levels_and_modules_are_understood() {
+        for (text, expected) in [
+            ("chronik-agent=debug", "chronik_agent=debug"),
+            ("WARNING", "warn"),
+            ("err, chronik-core = Debug", "chronik_core=debug,error"),
+            ("chronik_agnet=debug", "chronik_agnet=debug,info"),
+        ] {
+            assert_eq!(log_level(text).unwrap().to_string(), expected);
+        }
     }
 
     #[test]

@@ -126,6 +126,14 @@ async fn run_life(
     }
 }
 
+/// Checks that the node name, endpoints and tags fit into a gossip record, as a start would.
+///
+/// # Errors
+/// They are too large.
+pub fn check_metadata(config: &Config, advertised: SocketAddr) -> Result<(), AgentError> {
+    Ok(gossip::encode(&settings::metadata(config, advertised)).map(drop)?)
+}
+
 /// An agent with its sockets and its state, ready to run.
 #[derive(Debug)]
 pub struct Agent {

@@ -1,13 +1,13 @@
 //! The file with the keys: refused if it is not private, and replaced so that it is whole at any moment.
 
 use std::{
-    fs,
-    io::{self, Read as _},
+    fs, io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     time::SystemTime,
 };
 
+use chronik_providers::text::{self, SECRET_LIMIT};
 use zeroize::Zeroizing;
 
 use super::{
@@ -15,9 +15,6 @@ use super::{
     private_file::{self, Fault, MOUNTED, Owner},
 };
 use crate::wire::{KeyError, Keyring};
-
-/// The largest file that is read: eight keys take 360 bytes, the rest is room for comments.
-const MAX_FILE: u64 = 64 << 10;
 
 /// Reason for which the file is not used. Never shows its content.
 #[derive(Debug, thiserror::Error)]
@@ -92,16 +89,12 @@ pub fn version(path: &Path) -> Option<Version> {
 /// Names the file and the remedy.
 pub fn read(path: &Path) -> Result<Keyring, KeyFileError> {
     let failed = |error| KeyFileError::Io { path: path.to_owned(), error };
-    let file = private_file::open(path, Owner::OursOrRoot).map_err(|fault| match fault {
+    let bytes = private_file::read(path, Owner::OursOrRoot).map_err(|fault| match fault {
         Fault::Io(error) => failed(error),
         Fault::Open { mode } => KeyFileError::Open { path: path.to_owned(), mode },
         Fault::Foreign { owner, user } => KeyFileError::Owner { path: path.to_owned(), owner, user },
     })?;
-    // Room for all of it at once: a text that grows leaves copies of the keys behind.
-    let length = file.metadata().map_err(failed)?.len();
-    let capacity = usize::try_from(length.min(MAX_FILE)).unwrap_or_default();
-    let mut text = Zeroizing::new(String::with_capacity(capacity + 1));
-    file.take(MAX_FILE).read_to_string(&mut text).map_err(failed)?;
+    let text = Zeroizing::new(text::decode_commented(&bytes).map_err(failed)?);
     Keyring::parse(&text).map_err(|error| KeyFileError::Keys { path: path.to_owned(), error })
 }
 
@@ -117,8 +110,8 @@ pub fn write(path: &Path, keyring: &Keyring) -> Result<(), KeyFileError> {
 fn replace(path: &Path, keyring: &Keyring) -> io::Result<()> {
     let target = fs::canonicalize(path)?;
     let mode = fs::metadata(&target)?.mode() & 0o777;
-    let mut old = Zeroizing::new(String::with_capacity(MAX_FILE as usize + 1));
-    fs::File::open(&target)?.take(MAX_FILE).read_to_string(&mut old)?;
+    let old = private_file::read_from(text::open(&target)?, SECRET_LIMIT)?;
+    let old = Zeroizing::new(text::decode_commented(&old)?);
     let mut text = Zeroizing::new(String::with_capacity(old.len() + keyring.to_text().len() + 1));
     for comment in old.lines().filter(|line| line.trim_start().starts_with('#')) {
         text.push_str(comment);
@@ -141,7 +134,7 @@ mod tests {
         fs::create_dir_all(&dir).unwrap();
         let path = dir.join("keys");
         let keyring = Keyring::single(Key::new(Zeroizing::new([1; 32])));
-        fs::write(&path, "# of rack 4\n\n# until May\n").unwrap();
+        fs::write(&path, "\u{feff}# of rack 4\r\n\r\n# until May\r\n").unwrap();
         let next = ["keys.new", "keys~", "keys.old", "keys.tmp"].map(|name| dir.join(name));
         next.iter().for_each(|path| fs::write(path, "mine").unwrap());
         write(&path, &keyring).unwrap();

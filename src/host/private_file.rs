@@ -1,11 +1,14 @@
 //! Opening of a file that holds a secret: refused if somebody else could read or change it.
 
 use std::{
-    fs::{File, Metadata},
-    io,
+    fs::{self, File},
+    io::{self, Read},
     os::unix::fs::MetadataExt as _,
     path::Path,
 };
+
+use chronik_providers::text::{self, SECRET_LIMIT};
+use zeroize::Zeroizing;
 
 /// Rights that such a file must not give: its group none to write, all others none at all. The group may read it, because
 /// that is how a secret comes into a container and how the API's token is shared with its clients.
@@ -42,14 +45,30 @@ pub(crate) enum Fault {
     },
 }
 
-/// Opens the file for reading if it is private.
-pub(crate) fn open(path: &Path, owner: Owner) -> Result<File, Fault> {
-    let file = File::open(path).map_err(Fault::Io)?;
+/// Reads the file if it is private. The bytes are for [`text::decode`].
+pub(crate) fn read(path: &Path, owner: Owner) -> Result<Zeroizing<Vec<u8>>, Fault> {
+    let file = open(path, owner)?;
+    let length = file.metadata().map_err(Fault::Io)?.len();
+    read_from(file, usize::try_from(length).unwrap_or(SECRET_LIMIT)).map_err(Fault::Io)
+}
+
+/// Reads a secret of about `length` bytes into a buffer that need not grow, which would leave copies in memory.
+pub(crate) fn read_from(source: impl Read, length: usize) -> io::Result<Zeroizing<Vec<u8>>> {
+    let mut bytes = Zeroizing::new(Vec::with_capacity(length.min(SECRET_LIMIT) + 1));
+    text::read_into(source, SECRET_LIMIT, &mut bytes)?;
+    Ok(bytes)
+}
+
+fn open(path: &Path, owner: Owner) -> Result<File, Fault> {
+    if owner == Owner::OursOrRoot {
+        // The agent reads its secrets again later, which a pipe does not survive.
+        fs::metadata(path).and_then(|about| text::require_regular(&about)).map_err(Fault::Io)?;
+    }
+    let file = text::open(path).map_err(Fault::Io)?;
     // Asked of the open file, so that it cannot be another one than is read.
     let about = file.metadata().map_err(Fault::Io)?;
     check_mode(about.mode())?;
     if owner == Owner::OursOrRoot {
-        check_kind(&about)?;
         check_owner(about.uid(), rustix::process::geteuid().as_raw())?;
     }
     Ok(file)
@@ -59,21 +78,13 @@ fn check_mode(mode: u32) -> Result<(), Fault> {
     if mode & FORBIDDEN != 0 { Err(Fault::Open { mode: mode & 0o7777 }) } else { Ok(()) }
 }
 
-/// The agent reads its secrets again later, which a pipe does not survive.
-fn check_kind(about: &Metadata) -> Result<(), Fault> {
-    if about.is_file() { Ok(()) } else { Err(Fault::Io(io::Error::other("it is no file"))) }
-}
-
 fn check_owner(owner: u32, user: u32) -> Result<(), Fault> {
     if owner == user || owner == 0 { Ok(()) } else { Err(Fault::Foreign { owner, user }) }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        fs::{self, Permissions},
-        os::unix::fs::PermissionsExt as _,
-    };
+    use std::{fs::Permissions, os::unix::fs::PermissionsExt as _};
 
     use super::*;
 

@@ -1,12 +1,60 @@
 //! A rehearsal of a start: what would keep the agent from it at this moment. Changes nothing on the host.
 
+use std::io::ErrorKind;
+
+use socket2::Type;
+
 use crate::{
     advertise::{self, InterfaceAddr},
     agent::AgentError,
-    config::Config,
-    http, sockets,
+    config::{Config, HttpAddr},
+    http, servers, sockets,
     state_dir::StateDir,
 };
+
+/// Problems with the files that a running agent opens only when it needs them.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct FileProblems {
+    /// Files that cannot be used.
+    pub errors: Vec<String>,
+    /// Suspicious content, and directories that a service manager may still create.
+    pub warnings: Vec<String>,
+}
+
+/// Opens the server's credential, certificates and hooks, and the seed files.
+pub fn check_files(config: &Config) -> FileProblems {
+    let errors = servers::check_files(config.server.as_ref(), &config.server_tls);
+    let mut problems = FileProblems { errors, warnings: Vec::new() };
+    for spec in &config.retry_join {
+        let named = |problem| format!("--retry-join {spec}: {problem}");
+        match spec.check_files() {
+            Ok(warnings) => problems.warnings.extend(warnings.into_iter().map(named)),
+            Err(error) => problems.errors.push(named(error)),
+        }
+    }
+    for http in &config.http {
+        // The agent creates the state directory and its parents.
+        if let HttpAddr::Unix(path) = http
+            && let Some(dir) = path.parent()
+            && !config.state_dir.starts_with(dir)
+            && !dir.is_dir()
+        {
+            problems.warnings.push(format!("--http {http}: the directory {} does not exist", dir.display()));
+        }
+    }
+    problems
+}
+
+/// True if the agent is to listen on an address that this host does not have, so that [`obstacles`] says little about a real start.
+pub fn is_for_another_host(config: &Config) -> bool {
+    let http =
+        config.http.iter().filter_map(|http| if let HttpAddr::Tcp(addr) = http { Some(*addr) } else { None });
+    let is_foreign = |addr| {
+        sockets::try_one(addr, Type::STREAM).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+    };
+    http.chain([config.bind]).any(is_foreign)
+}
 
 /// Everything that would keep an agent with this configuration from a good start. An agent that runs with it already has its ports.
 pub fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<AgentError> {

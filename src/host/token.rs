@@ -1,12 +1,11 @@
 //! The token of the API: one line in a file that only the agent's user and group can read, and never shown anywhere.
 
 use std::{
-    fmt,
-    fs::File,
-    io::{self, Read as _},
+    fmt, io,
     path::{Path, PathBuf},
 };
 
+use chronik_providers::text;
 use subtle::ConstantTimeEq as _;
 
 use super::private_file::{self, Fault, MOUNTED, Owner};
@@ -37,7 +36,7 @@ impl Token {
     /// # Errors
     /// If it cannot be read, others could read or change it, it belongs to somebody else, or its line is no token.
     pub fn read(path: &Path) -> Result<Self, TokenError> {
-        Self::read_from(path, private_file::open(path, Owner::OursOrRoot))
+        Self::read_from(path, Owner::OursOrRoot)
     }
 
     /// Reads the one line of the file, for a client of an agent: the agent's user shares it with its group.
@@ -45,15 +44,15 @@ impl Token {
     /// # Errors
     /// As [`Token::read`], except for the owner.
     pub(crate) fn read_shared(path: &Path) -> Result<Self, TokenError> {
-        Self::read_from(path, private_file::open(path, Owner::Anybody))
+        Self::read_from(path, Owner::Anybody)
     }
 
-    fn read_from(path: &Path, opened: Result<File, Fault>) -> Result<Self, TokenError> {
+    fn read_from(path: &Path, owner: Owner) -> Result<Self, TokenError> {
         let fault = |problem: String| TokenError { path: path.to_owned(), problem };
         let unreadable = |error: io::Error| {
             fault(format!("cannot be read: {error}; name a file with one line, the token"))
         };
-        let file = opened.map_err(|refused| match refused {
+        let bytes = private_file::read(path, owner).map_err(|refused| match refused {
             Fault::Io(error) => unreadable(error),
             Fault::Open { mode } => {
                 fault(format!("others can read or change it (mode {mode:04o}): chmod 640 or 600; {MOUNTED}"))
@@ -63,15 +62,11 @@ impl Token {
                 path.display()
             )),
         })?;
-        let mut text = String::new();
-        // One more than fits, so that a longer file shows.
-        file.take(LONGEST as u64 + 2).read_to_string(&mut text).map_err(unreadable)?;
-        Self::parse(&text).map_err(fault)
+        Self::parse(&text::decode(&bytes).map_err(unreadable)?).map_err(fault)
     }
 
     fn parse(text: &str) -> Result<Self, String> {
-        let line = text.strip_suffix('\n').unwrap_or(text);
-        let line = line.strip_suffix('\r').unwrap_or(line);
+        let line = text.trim();
         let remedy = "make one with `openssl rand -hex 32`";
         if line.len() > LONGEST || line.contains('\n') {
             return Err(format!("holds more than one line of at most {LONGEST} characters: {remedy}"));

@@ -8,12 +8,16 @@ use axum::{
     },
 };
 use bytes::Bytes;
+use chronik_providers::text;
 use serde::de::DeserializeOwned;
 
 use super::{
     bounds::{BODY_MAX, BODY_WITHIN},
     problem::Problem,
 };
+
+/// Length limit of a parser error, which may quote most of the body.
+const ERROR_MAX: usize = 600;
 
 /// Reads a request; `shape` tells a client whose body does not read what to send instead.
 pub(super) async fn read<T: DeserializeOwned>(
@@ -23,8 +27,11 @@ pub(super) async fn read<T: DeserializeOwned>(
 ) -> Result<T, Problem> {
     require_json(headers)?;
     let body = receive(headers, body, shape).await?;
-    serde_json::from_slice(&body)
-        .map_err(|error| Problem::bad_request(format!("cannot read the body: {error}; {shape}")))
+    let parsed = text::decode(&body).and_then(|body| Ok(serde_json::from_str(&body)?));
+    parsed.map_err(|error| {
+        let error = error.to_string();
+        Problem::bad_request(format!("cannot read the body: {}; {shape}", text::abridged(&error, ERROR_MAX)))
+    })
 }
 
 /// Refuses a body that is not declared as JSON: a browser sends other content types across origins without asking the

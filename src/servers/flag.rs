@@ -2,7 +2,7 @@
 
 use std::{fmt, path::PathBuf, str::FromStr};
 
-use chronik_providers::nearest;
+use chronik_providers::{expand_path, nearest};
 
 use super::{
     chronik::{self, Chronik},
@@ -134,6 +134,7 @@ impl FromStr for ServerFlag {
             Kind::Redis => Url::read(place, redis::SCHEMES).map(Self::Redis),
             Kind::ZooKeeper => zookeeper::parse_address(place).map(Self::ZooKeeper),
             Kind::Hooks if place.starts_with('/') => Ok(Self::Hooks(PathBuf::from(place))),
+            Kind::Hooks if place.starts_with(['~', '$']) => expand_path(place).map(Self::Hooks),
             Kind::Hooks => {
                 Err("names no directory from the root on: write hooks=/etc/chronik-agent/hooks".to_owned())
             }

@@ -1,7 +1,14 @@
 //! Any server, by programs of the user's own: `members` in a directory asks it, and writes what it found as JSON.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
+use chronik_providers::text;
+use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
@@ -103,6 +110,17 @@ fn votes() -> bool {
     true
 }
 
+/// Checks that `members` is executable, and also the optional programs that exist.
+pub(super) fn check(dir: &Path) -> Result<(), String> {
+    let optional = [ADMIT, REMOVE].map(|program| dir.join(program)).into_iter().filter(|path| path.exists());
+    for path in [dir.join(MEMBERS)].into_iter().chain(optional) {
+        let regular = fs::metadata(&path).and_then(|metadata| text::require_regular(&metadata));
+        let executable = regular.and_then(|()| Ok(access(&path, Access::EXEC_OK)?));
+        executable.map_err(|error| format!("hook {} is not executable: {error}", path.display()))?;
+    }
+    Ok(())
+}
+
 impl Hooks {
     /// The programs in `dir`, for an agent that announces `own`.
     pub(super) fn new(dir: PathBuf, own: &Endpoints) -> Self {
@@ -111,8 +129,9 @@ impl Hooks {
 
     async fn members(&self) -> Result<Answer, AskError> {
         let output = self.run(MEMBERS, Asked::default()).await?;
-        let found: Found = serde_json::from_slice(&output)
-            .map_err(|error| self.fault(MEMBERS, Fault::NotUnderstood(error.to_string())))?;
+        let parsed = text::decode(&output).and_then(|output| Ok(serde_json::from_str(&output)?));
+        let found: Found =
+            parsed.map_err(|error| self.fault(MEMBERS, Fault::NotUnderstood(error.to_string())))?;
         let member = |listed: Listed| ServerMember {
             member: listed.member,
             name: listed.name,

@@ -3,7 +3,7 @@
 
 mod handover;
 mod list;
-mod port;
+pub(super) mod port;
 mod removal;
 mod replication;
 

@@ -1,12 +1,14 @@
-//! The word by which a server knows its administrators, read from its file for each change, so that a new one is used at once.
+//! The local server's admin credential. The file is read for each use, so a new credential takes effect immediately.
 
-use std::{io::Read as _, path::Path};
+use std::path::Path;
+
+use chronik_providers::text;
 
 use super::driver::Fault;
-use crate::private_file::{self, Owner};
+use crate::private_file::{self, MOUNTED, Owner};
 
-/// Longest line that is read.
-const MOST: u64 = 512;
+/// Maximum length of a credential in bytes. Earlier versions truncate to it, so a longer one would give a mixed cluster two passwords.
+const MAX_LENGTH: usize = 512;
 
 /// Reads a credential that consists of one line.
 pub(super) fn read(path: &Path) -> Result<String, Fault> {
@@ -20,19 +22,56 @@ pub(super) fn read(path: &Path) -> Result<String, Fault> {
 /// Reads a credential that may have several lines, without surrounding whitespace.
 pub(super) fn read_lines(path: &Path) -> Result<String, Fault> {
     let fault = |problem: &dyn std::fmt::Display| Fault::Secret(format!("{}: {problem}", path.display()));
-    let file = private_file::open(path, Owner::OursOrRoot).map_err(|refused| match refused {
+    let bytes = private_file::read(path, Owner::OursOrRoot).map_err(|refused| match refused {
         private_file::Fault::Io(error) => fault(&error),
         private_file::Fault::Open { mode } => {
-            fault(&format!("others can read or change it (mode {mode:04o}): chmod 640 or 600"))
+            fault(&format!("others can read or change it (mode {mode:04o}): chmod 640 or 600; {MOUNTED}"))
         }
         private_file::Fault::Foreign { owner, user } => {
             fault(&format!("it belongs to user {owner}: chown it to {user}"))
         }
     })?;
-    let mut text = String::new();
-    file.take(MOST).read_to_string(&mut text).map_err(|error| fault(&error))?;
-    match text.trim() {
+    match text::decode(&bytes).map_err(|error| fault(&error))?.trim() {
         "" => Err(fault(&"it is empty")),
+        secret if secret.len() > MAX_LENGTH => Err(fault(&format!(
+            "it is longer than the limit of {MAX_LENGTH} bytes; if an earlier version configured the server, \
+             its password is the first {MAX_LENGTH} bytes"
+        ))),
         secret => Ok(secret.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::PermissionsExt as _};
+
+    use super::*;
+
+    #[test]
+    fn a_password_is_read_whole_and_unchanged_or_rejected() {
+        let path = std::env::temp_dir().join(format!("chronik-agent-password-{}", std::process::id()));
+        let read_back = |content: &[u8]| {
+            fs::write(&path, content).unwrap();
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+            read(&path).map_err(|fault| fault.to_string())
+        };
+        let longest = "a".repeat(MAX_LENGTH);
+        for password in ["password", "#a 'b' \\ ü", "\"quoted\"", &longest] {
+            for content in
+                [password.to_owned(), format!("\u{feff}{password}\r\n"), format!("\n {password} \n\n")]
+            {
+                assert_eq!(read_back(content.as_bytes()).as_deref(), Ok(password), "{content:?}");
+            }
+        }
+        assert_eq!(read_back(b"\xff\xfep\0w\0\r\0\n\0").as_deref(), Ok("pw"));
+        for (content, cause) in [
+            (format!("{longest}a").as_bytes(), "longer than the limit of 512 bytes"),
+            (b"#p\xe4ss", "not valid UTF-8"),
+            (b"a\rb", "more than one line"),
+            (b"\xef\xbb\xbf\n", "it is empty"),
+        ] {
+            assert!(read_back(content).unwrap_err().contains(cause), "{cause}");
+        }
+        fs::remove_file(&path).unwrap();
     }
 }

@@ -2,7 +2,7 @@
 //! effect immediately.
 
 #[cfg(feature = "tls")]
-mod connector;
+pub(super) mod connector;
 
 use std::{path::PathBuf, time::Duration};
 

@@ -182,6 +182,32 @@ pub(super) fn certify(dir: &std::path::Path, addrs: &[&str]) {
 
 #[cfg(feature = "tls")]
 #[test]
+fn check_parses_certificates_and_matches_the_key() {
+    need(&[("openssl", "openssl")]);
+    let dir = crate::running::Dir::new();
+    certify(&dir.0, &["127.0.0.1"]);
+    for name in ["ca.pem", "cert.pem", "key.pem"] {
+        let pem = fs::read_to_string(dir.0.join(name)).unwrap();
+        dir.file(name, &format!("\u{feff}{}", pem.replace('\n', " \r\n  ")));
+    }
+    for (ca, key, code, cause) in [
+        ("ca.pem", "key.pem", 0, ""),
+        ("ext", "key.pem", 64, "--server-ca-file ext: it is not in PEM format"),
+        ("ca.pem", "ca.key", 64, "--server-key-file ca.key: it is not a valid key for cert.pem"),
+        ("ca.pem", "cert.pem", 64, "--server-key-file cert.pem: no private key"),
+    ] {
+        let words = format!(
+            "--check --bind 127.0.0.1:0 --http 127.0.0.1:0 --state-dir state --server etcd=https://127.0.0.1:2379 \
+             --server-ca-file {ca} --server-cert-file cert.pem --server-key-file {key}"
+        );
+        let output = crate::running::program().current_dir(&dir.0).args(words.split(' ')).output().unwrap();
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.code() == Some(code) && error.contains(cause), "{ca} {key}: {error}");
+    }
+}
+
+#[cfg(feature = "tls")]
+#[test]
 fn an_etcd_that_wants_certificates_is_asked_by_tls() {
     need(&PARTS);
     need(&[("openssl", "openssl")]);

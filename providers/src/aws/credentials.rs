@@ -284,5 +284,7 @@ pub(crate) fn metadata_reason(reason: &str) -> String {
 fn check_file(variable: &str, path: &str) -> Result<(), Failure> {
     let unreadable =
         |e| Failure::new(FailureKind::Rejected, &format!("{variable}={path} cannot be read: {e}"));
-    std::fs::read(path).map(drop).map_err(unreadable)
+    crate::text::read_bytes(std::path::Path::new(path), crate::text::SECRET_LIMIT)
+        .map(drop)
+        .map_err(unreadable)
 }

@@ -31,7 +31,8 @@ impl Trust {
             return Ok(Self { client: None, bundle: "/etc/ssl/certs/ca-certificates.crt".to_owned() });
         };
         let fault = |said: String| Failure::new(FailureKind::Rejected, &format!("{name}: {path} {said}"));
-        let pem = std::fs::read(&path).map_err(|e| fault(format!("cannot be read: {e}")))?;
+        let pem = crate::text::read_bytes(std::path::Path::new(&path), crate::text::PEM_LIMIT);
+        let pem = pem.map_err(|e| fault(format!("cannot be read: {e}")))?;
         let certificates = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
         let certificates = certificates.map_err(|e| fault(format!("is no bundle of certificates: {e}")))?;
         let bad = certificates.iter().position(|der| webpki::anchor_from_trusted_cert(der).is_err());

@@ -1,10 +1,11 @@
 //! The templates that `exec` can render, and how each is applied.
 
 use std::{
-    fs,
     path::{Path, PathBuf},
     str::FromStr,
 };
+
+use chronik_providers::{expand_path, text};
 
 use super::{chronik, etcd, file, nats, rabbitmq, redis, start::Start, zookeeper};
 use crate::{cli::error::ExecError, servers::Kind};
@@ -41,7 +42,7 @@ pub(super) enum Template {
 }
 
 impl FromStr for Template {
-    type Err = std::convert::Infallible;
+    type Err = String;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         Ok(match text {
             "etcd" => Self::Etcd,
@@ -51,7 +52,7 @@ impl FromStr for Template {
             "sentinel" => Self::Sentinel,
             "chronik" => Self::Chronik,
             "zookeeper" => Self::ZooKeeper,
-            path => Self::File(path.into()),
+            path => Self::File(expand_path(path)?),
         })
     }
 }
@@ -158,7 +159,7 @@ impl Template {
             Self::Chronik => ("the chronik template".to_owned(), CHRONIK.to_owned()),
             Self::ZooKeeper => ("the zookeeper template".to_owned(), ZOOKEEPER.to_owned()),
             Self::File(path) => {
-                let text = fs::read_to_string(path).map_err(file::at("cannot read", path))?;
+                let text = text::read(path, file::LIMIT).map_err(file::at("cannot read", path))?;
                 (path.display().to_string(), text)
             }
         })

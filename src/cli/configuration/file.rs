@@ -7,8 +7,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use chronik_providers::text;
+
 use super::setting::{refuse, resolve};
 use crate::cli::{data_dir, error::ExecError};
+
+/// Size limit of a template or a server's configuration file. Large NATS files with preloaded accounts take a few MiB.
+pub(super) const LIMIT: usize = 8 << 20;
 
 /// A file to write.
 #[derive(Debug)]
@@ -59,7 +64,8 @@ pub(super) fn read(path: &Path, pending: &[Rendered]) -> Result<String, ExecErro
     if let Some(file) = pending.iter().find(|file| resolve(&file.path) == resolve(path)) {
         return Ok(file.text.clone());
     }
-    let bytes = fs::read(path).map_err(at("cannot read", path))?;
+    // Not transcoded, because the server reads the same bytes.
+    let bytes = text::read_bytes(path, LIMIT).map_err(at("cannot read", path))?;
     let is_invalid = |line: &[u8]| str::from_utf8(line).is_err() && !line.trim_ascii().starts_with(b"#");
     if bytes.contains(&0) || bytes.split(|byte| *byte == b'\n').any(is_invalid) {
         return Err(refuse(format!("{} is not UTF-8 text", path.display()), "save it as UTF-8"));

@@ -75,7 +75,8 @@ impl Outline {
                 self.get(&[&format!("{prefix}{lower}"), &lower]).or_else(|| start.launch.variable(name))
             });
             let text = unquote(variable.as_ref().map_or(value, |variable| &variable.value));
-            self.settings.retain(|known, _| !known.starts_with(&inner));
+            // `/` follows `.` in ASCII, so the range holds exactly the keys that begin with `inner`.
+            self.settings.extract_if(inner.clone()..format!("{key}/"), |_, _| true).for_each(drop);
             self.settings.insert(key.clone(), Setting::in_file(file, &key, text));
             if value == "{" {
                 self.block(start, file, tokens, &inner, depth + 1)?;

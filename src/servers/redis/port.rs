@@ -1,5 +1,6 @@
 //! A RESP client for the port of a Redis server or Sentinel.
 
+use std::path::Path;
 use std::time::Duration;
 
 use chronik_providers::Address;
@@ -27,10 +28,26 @@ pub(super) struct Port {
 }
 
 /// The credentials of all servers and Sentinels.
-pub(super) struct Login {
+pub(in crate::servers) struct Login {
     /// The ACL user; `None` for the default user.
     pub(super) user: Option<String>,
     pub(super) password: String,
+}
+
+impl Login {
+    /// Reads either a password, or a user name and a password on two lines.
+    pub(in crate::servers) fn read(path: &Path) -> Result<Self, Fault> {
+        match secret::read_lines(path)?.lines().collect::<Vec<_>>()[..] {
+            [password] => Ok(Self { user: None, password: password.to_owned() }),
+            [user, password] => {
+                Ok(Self { user: Some(user.trim().to_owned()), password: password.to_owned() })
+            }
+            _ => Err(Fault::Secret(format!(
+                "{} has more than two lines; write a password, or a user name and then a password",
+                path.display()
+            ))),
+        }
+    }
 }
 
 impl Port {
@@ -46,19 +63,9 @@ impl Port {
         AskError { place: self.url.to_string(), path: String::new(), fault }
     }
 
-    /// Reads `--server-secret-file`: either a password, or a user name and a password on two lines.
+    /// Reads `--server-secret-file`, if it is set.
     pub(super) fn login(&self) -> Result<Option<Login>, Fault> {
-        let Some(path) = &self.tls.secret else { return Ok(None) };
-        match secret::read_lines(path)?.lines().collect::<Vec<_>>()[..] {
-            [password] => Ok(Some(Login { user: None, password: password.to_owned() })),
-            [user, password] => {
-                Ok(Some(Login { user: Some(user.to_owned()), password: password.to_owned() }))
-            }
-            _ => Err(Fault::Secret(format!(
-                "{} has more than two lines; write a password, or a user name and then a password",
-                path.display()
-            ))),
-        }
+        self.tls.secret.as_deref().map(Login::read).transpose()
     }
 
     /// Returns a server's replication state.

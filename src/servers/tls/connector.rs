@@ -2,6 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
+use chronik_providers::text;
 use tokio_rustls::{
     TlsConnector,
     rustls::{
@@ -12,8 +13,10 @@ use tokio_rustls::{
         },
         crypto::aws_lc_rs,
         pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
+        sign::CertifiedKey,
     },
 };
+use zeroize::Zeroizing;
 
 /// Builds a connector from the current contents of the files.
 pub(super) fn load(
@@ -25,10 +28,7 @@ pub(super) fn load(
     let ca = ca.ok_or("the port uses TLS, but --server-ca-file is not set")?;
     let provider = Arc::new(aws_lc_rs::default_provider());
     let pinned = certificates(ca)?;
-    let mut roots = RootCertStore::empty();
-    for certificate in &pinned {
-        roots.add(certificate.clone()).map_err(|error| in_file(ca, &error))?;
-    }
+    let roots = roots(ca, &pinned)?;
     let standard = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
     let standard = standard.build().map_err(|error| in_file(ca, &error))?;
     let config = ClientConfig::builder_with_provider(provider)
@@ -39,7 +39,7 @@ pub(super) fn load(
     let mut config = match cert.zip(key) {
         None => config.with_no_client_auth(),
         Some((cert, path)) => {
-            let key = PrivateKeyDer::from_pem_file(path).map_err(|error| in_file(path, &error))?;
+            let key = private_key(path)?;
             config.with_client_auth_cert(certificates(cert)?, key).map_err(|error| in_file(path, &error))?
         }
     };
@@ -47,8 +47,47 @@ pub(super) fn load(
     Ok(TlsConnector::from(Arc::new(config)))
 }
 
+/// Checks a CA file as [`load`] would.
+pub(in crate::servers) fn check_ca(path: &Path) -> Result<(), String> {
+    roots(path, &certificates(path)?).map(drop)
+}
+
+/// Checks a certificate file as [`load`] would.
+pub(in crate::servers) fn check_cert(path: &Path) -> Result<(), String> {
+    certificates(path).map(drop)
+}
+
+/// Checks a key file as [`load`] would, and that it matches the certificate if that is readable.
+pub(in crate::servers) fn check_key(path: &Path, cert: &Path) -> Result<(), String> {
+    let key = private_key(path)?;
+    let Ok(chain) = certificates(cert) else { return Ok(()) };
+    let matched = CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider());
+    let problem = |error| format!("it is not a valid key for {} ({error})", cert.display());
+    matched.map(drop).map_err(|error| in_file(path, &problem(error)))
+}
+
+fn roots(path: &Path, certificates: &[CertificateDer<'static>]) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates {
+        roots.add(certificate.clone()).map_err(|error| in_file(path, &error))?;
+    }
+    Ok(roots)
+}
+
+fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
+    let pem = Zeroizing::new(text::read_pem(path).map_err(|error| in_file(path, &error))?);
+    PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| {
+        if pem.contains("ENCRYPTED") {
+            in_file(path, &"the key is encrypted with a passphrase, which is not supported")
+        } else {
+            in_file(path, &format!("no private key in PEM ({error})"))
+        }
+    })
+}
+
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found = CertificateDer::pem_file_iter(path).map_err(|error| in_file(path, &error))?;
+    let pem = text::read_pem(path).map_err(|error| in_file(path, &error))?;
+    let found = CertificateDer::pem_slice_iter(pem.as_bytes());
     let found: Vec<_> = found.collect::<Result<_, _>>().map_err(|error| in_file(path, &error))?;
     if found.is_empty() { Err(in_file(path, &"no certificate in PEM")) } else { Ok(found) }
 }

@@ -6,9 +6,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use chronik_providers::text;
+
 use super::list::Server;
 use crate::servers::driver::{DataError, Identity};
 
+/// Size limit of ZooKeeper's text files, as for all server configuration.
+const FILE_LIMIT: usize = 8 << 20;
 const SNAPSHOT: &str = "snapshot.";
 /// The setting by which a configuration names the file with the members, once there is one.
 const MEMBERS: &str = "dynamicConfigFile=";
@@ -35,7 +39,7 @@ pub(super) fn identity(dir: &Path) -> Result<Option<Identity>, DataError> {
         return Ok(None);
     }
     let file = dir.join("myid");
-    let id = fs::read_to_string(&file).map_err(DataError::at(&file))?;
+    let id = text::read(&file, FILE_LIMIT).map_err(DataError::at(&file))?;
     let id: u16 = id
         .trim()
         .parse()
@@ -52,7 +56,7 @@ pub(super) fn readdressed(
     if !configuration.exists() {
         return Ok(None);
     }
-    let read = |file: &Path| fs::read_to_string(file).map_err(DataError::at(file));
+    let read = |file: &Path| text::read(file, FILE_LIMIT).map_err(DataError::at(file));
     let text = read(configuration)?;
     let (file, text) = match text.lines().find_map(|line| line.strip_prefix(MEMBERS)) {
         Some(file) => (PathBuf::from(file), read(Path::new(file))?),

@@ -1,0 +1,60 @@
+//! Paths in settings, which no shell has expanded.
+
+use std::path::{Path, PathBuf};
+
+use crate::text::unquoted;
+
+/// Resolves a path as its author meant it: removes surrounding whitespace and quotes, and expands a leading `~` or `$HOME`.
+///
+/// A path that exists exactly as written is returned unchanged, because earlier versions may have stored state there.
+///
+/// # Errors
+/// The path begins with something that cannot be expanded. The message continues a sentence that begins with the path.
+pub fn expand_path(path: impl AsRef<Path>) -> Result<PathBuf, String> {
+    expand(path.as_ref(), std::env::var_os("HOME").as_deref().map(Path::new))
+}
+
+fn expand(path: &Path, home: Option<&Path>) -> Result<PathBuf, String> {
+    let Some(written) = path.to_str() else { return Ok(path.to_owned()) };
+    let text = unquoted(written.trim());
+    if (text == written && !text.starts_with(['~', '$'])) || path.symlink_metadata().is_ok() {
+        return Ok(path.to_owned());
+    }
+    let (first, rest) = text.split_once('/').unwrap_or((text, ""));
+    let unexpanded = |why| Err(format!("begins with `{first}`, {why}; write the absolute path"));
+    match (first, home.filter(|home| home.is_absolute())) {
+        ("~" | "$HOME" | "${HOME}", Some(home)) => Ok(home.join(rest.trim_start_matches('/'))),
+        ("~" | "$HOME" | "${HOME}", None) => unexpanded("but HOME is not set"),
+        _ if first.starts_with(['~', '$']) => unexpanded("which is not expanded"),
+        _ if text.is_empty() => Err("is blank".to_owned()),
+        _ => Ok(text.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_home_directory_is_expanded_and_other_references_are_rejected() {
+        let home = Some(Path::new("/home/me"));
+        for (text, expected) in [
+            ("~", "/home/me"),
+            ("~//a", "/home/me/a"),
+            ("$HOME/a", "/home/me/a"),
+            ("\"${HOME}/a\"", "/home/me/a"),
+            (" /a b\r", "/a b"),
+            ("a/~/$b", "a/~/$b"),
+        ] {
+            assert_eq!(expand(Path::new(text), home), Ok(expected.into()), "{text}");
+        }
+        for (text, home, cause) in [
+            ("~/a", None, "HOME is not set"),
+            ("~bob/a", home, "`~bob`, which is not expanded"),
+            ("$STATE/a", home, "`$STATE`, which is not expanded"),
+            ("''", home, "is blank"),
+        ] {
+            assert!(expand(Path::new(text), home).unwrap_err().contains(cause), "{text}");
+        }
+    }
+}

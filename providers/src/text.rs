@@ -1,0 +1,263 @@
+//! The bounded reader for users' files, standard input and command output.
+//!
+//! It enforces a size limit, decodes UTF-8 and UTF-16, removes byte order marks and converts line endings to `\n`. Errors
+//! name the cause and never quote the content, which may be a secret.
+
+use std::{
+    borrow::Cow,
+    fs::{self, File, Metadata},
+    io::{self, ErrorKind, Read},
+    os::unix::fs::FileTypeExt as _,
+    path::Path,
+    sync::mpsc,
+    thread,
+    time::Duration,
+};
+
+/// Size limit of a file with keys, a token or a password. Eight keys take 360 bytes; the rest is room for comments.
+pub const SECRET_LIMIT: usize = 64 << 10;
+
+/// Size limit of a PEM file. A distribution's whole CA bundle takes about 220 KiB.
+pub const PEM_LIMIT: usize = 4 << 20;
+
+/// Time to wait for a process to open the other end of a named pipe.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(3);
+
+const BOM: char = '\u{feff}';
+
+/// Reads and [decodes](decode) a file or pipe of at most `limit` bytes.
+///
+/// # Errors
+/// Those of [`read_bytes`] and [`decode`].
+pub fn read(path: &Path, limit: usize) -> io::Result<String> {
+    decode(&read_bytes(path, limit)?)
+}
+
+/// Reads a file or pipe of at most `limit` bytes.
+///
+/// # Errors
+/// Those of [`open`] and [`read_into`].
+pub fn read_bytes(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    read_into(open(path)?, limit, &mut bytes)?;
+    Ok(bytes)
+}
+
+/// Reads a PEM file, without the indentation that it gets when copied from YAML.
+///
+/// # Errors
+/// Those of [`require_regular`] and [`read`], or the file has no PEM section.
+pub fn read_pem(path: &Path) -> io::Result<String> {
+    require_regular(&fs::metadata(path)?)?;
+    // Text between the sections may be in any encoding, and the PEM parser rejects damaged base64.
+    let text = decode_lossy(&read_bytes(path, PEM_LIMIT)?, |_| true).ok();
+    let text = text.filter(|text| text.contains("-----BEGIN "));
+    let text = text.ok_or_else(|| invalid("it is not in PEM format (no -----BEGIN line)"))?;
+    Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
+}
+
+/// Appends all of `source` to `bytes`. A caller that reads a secret reserves the buffer first, so that no copy is left behind.
+///
+/// # Errors
+/// Reading fails, or there are more than `limit` bytes.
+pub fn read_into(source: impl Read, limit: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
+    if source.take((limit as u64).saturating_add(1)).read_to_end(bytes)? <= limit {
+        return Ok(());
+    }
+    let (size, unit) = if limit >= 1 << 20 { (limit >> 20, "MiB") } else { (limit >> 10, "KiB") };
+    Err(io::Error::new(ErrorKind::FileTooLarge, format!("it is larger than the limit of {size} {unit}")))
+}
+
+/// Opens a file, a device or a pipe such as the shell's `<(command)`.
+///
+/// # Errors
+/// It cannot be opened, is a directory or a socket, or is a named pipe without a writer.
+pub fn open(path: &Path) -> io::Result<File> {
+    let metadata = fs::metadata(path)?;
+    if metadata.file_type().is_fifo() {
+        return open_pipe(path);
+    }
+    if !metadata.file_type().is_char_device() {
+        require_regular(&metadata)?;
+    }
+    File::open(path)
+}
+
+/// Opening a named pipe blocks until it has a writer, so this waits in another thread.
+fn open_pipe(path: &Path) -> io::Result<File> {
+    let (sender, opened) = mpsc::sync_channel(1);
+    let pipe = path.to_owned();
+    thread::Builder::new().spawn(move || sender.send(File::open(pipe)).ok())?;
+    opened.recv_timeout(WRITER_TIMEOUT).unwrap_or_else(|_| {
+        // Releases the thread, if the pipe's permissions allow it. Opening both ends never blocks.
+        File::options().read(true).write(true).open(path).ok();
+        Err(io::Error::new(ErrorKind::TimedOut, "it is a named pipe (FIFO) that no process writes to"))
+    })
+}
+
+/// Rejects anything but a regular file. For inputs that are read more than once.
+///
+/// # Errors
+/// Names the file type.
+pub fn require_regular(metadata: &Metadata) -> io::Result<()> {
+    let kind = match metadata.file_type() {
+        kind if kind.is_file() => return Ok(()),
+        kind if kind.is_dir() => "directory",
+        kind if kind.is_fifo() => "pipe",
+        kind if kind.is_socket() => "socket",
+        _ => "device",
+    };
+    Err(io::Error::new(ErrorKind::InvalidInput, format!("it is a {kind}, not a file")))
+}
+
+/// Decodes UTF-8 or UTF-16. The result has `\n` line endings and no byte order marks.
+///
+/// ```
+/// assert_eq!(chronik_providers::text::decode(b"\xef\xbb\xbfa\r\nb\r")?, "a\nb\n");
+/// # Ok::<(), std::io::Error>(())
+/// ```
+///
+/// # Errors
+/// The bytes are binary data or in another encoding.
+pub fn decode(bytes: &[u8]) -> io::Result<String> {
+    decode_lossy(bytes, |_| false)
+}
+
+/// Like [`decode`], but lines that begin with `#` may be in a legacy encoding such as Latin-1.
+///
+/// # Errors
+/// As for [`decode`].
+pub fn decode_commented(bytes: &[u8]) -> io::Result<String> {
+    decode_lossy(bytes, |line| line.trim_start().starts_with('#'))
+}
+
+fn decode_lossy(bytes: &[u8], may_be_invalid: fn(&str) -> bool) -> io::Result<String> {
+    let converted = from_utf16(bytes)?;
+    let mut rest = converted.as_ref().map_or(bytes, String::as_bytes);
+    let mut text = String::with_capacity(rest.len());
+    let mut number = 0;
+    while !rest.is_empty() {
+        number += 1;
+        let end = rest.iter().position(|byte| matches!(byte, b'\n' | b'\r')).unwrap_or(rest.len());
+        let (raw, ending) = rest.split_at(end);
+        if raw.contains(&0) {
+            let problem = format!("line {number} has a NUL byte, so it is binary or not all UTF-8 text");
+            return Err(invalid(problem));
+        }
+        let decoded = String::from_utf8_lossy(raw);
+        // Concatenated files have a mark at the start of each part.
+        let line = decoded.trim_start_matches(BOM);
+        if matches!(decoded, Cow::Owned(_)) && !may_be_invalid(line) {
+            return Err(invalid(format!("line {number} is not valid UTF-8; save it as UTF-8")));
+        }
+        text.push_str(line);
+        text.extend(ending.first().map(|_| '\n'));
+        rest = match ending {
+            // The first form is CRLF that was converted to CRLF again.
+            [b'\r', b'\r', b'\n', rest @ ..] | [b'\r', b'\n', rest @ ..] | [_, rest @ ..] => rest,
+            [] => ending,
+        };
+    }
+    Ok(text)
+}
+
+/// Decodes UTF-16, which is recognised by its byte order mark or by two leading ASCII characters. `None` for anything else.
+fn from_utf16(bytes: &[u8]) -> io::Result<Option<String>> {
+    let unit = match bytes {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
+            return Err(invalid("it is encoded as UTF-32; save it as UTF-8"));
+        }
+        [0xff, 0xfe, ..] | [1..=127, 0, 1..=127, 0, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] | [0, 1..=127, 0, 1..=127, ..] => u16::from_be_bytes,
+        _ => return Ok(None),
+    };
+    let (pairs, odd) = bytes.as_chunks();
+    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
+    let text = text.ok().filter(|_| odd.is_empty());
+    text.map(Some).ok_or_else(|| invalid("it begins as UTF-16 but is not valid UTF-16; save it as UTF-8"))
+}
+
+fn invalid(problem: impl Into<String>) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, problem.into())
+}
+
+/// Removes one pair of quotes that encloses the whole text.
+#[must_use]
+pub fn unquoted(text: &str) -> &str {
+    let inside = |quote| text.strip_prefix(quote)?.strip_suffix(quote).filter(|inner| !inner.contains(quote));
+    inside('"').or_else(|| inside('\'')).unwrap_or(text)
+}
+
+/// Shortens a text for a message to about `limit` bytes, by cutting out the middle.
+#[must_use]
+pub fn abridged(text: &str, limit: usize) -> Cow<'_, str> {
+    if text.len() <= limit {
+        return text.into();
+    }
+    let (head, tail) = (text.floor_char_boundary(limit / 2), text.ceil_char_boundary(text.len() - limit / 2));
+    format!("{}…{}", &text[..head], &text[tail..]).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(unit).collect()
+    }
+
+    #[test]
+    fn encodings_and_line_endings_give_the_same_text() {
+        for variant in ["ab\n\nü 🔑\n", "ab\r\n\r\nü 🔑\r\n", "ab\r\rü 🔑\r", "ab\r\r\n\n\u{feff}ü 🔑\r\n"]
+        {
+            for text in [variant.to_owned(), format!("{BOM}{variant}")] {
+                for bytes in [utf16(&text, u16::to_le_bytes), utf16(&text, u16::to_be_bytes), text.into()] {
+                    assert_eq!(decode(&bytes).unwrap(), "ab\n\nü 🔑\n", "{bytes:?}");
+                }
+            }
+        }
+        assert_eq!(decode(b" a ").unwrap(), " a ");
+    }
+
+    #[test]
+    fn other_bytes_are_rejected_with_the_cause() {
+        for (bytes, cause) in [
+            (&b"a\r\nb\xe4"[..], "line 2 is not valid UTF-8"),
+            (b"#\xe4", "line 1 is not valid UTF-8"),
+            (b"abc\nd\0e\0", "line 2 has a NUL byte"),
+            (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
+            (b"\xff\xfea\0b", "not valid UTF-16"),
+            (b"\xff\xfe\x01\xd8a\0", "not valid UTF-16"),
+        ] {
+            let error = decode(bytes).unwrap_err().to_string();
+            assert!(error.contains(cause), "{bytes:?}: {error}");
+        }
+        assert_eq!(decode_commented(b" # M\xfcller\na").unwrap(), " # M\u{fffd}ller\na");
+        assert!(decode_commented(b"a\xfc # b").is_err());
+    }
+
+    #[test]
+    fn input_over_the_limit_is_rejected_instead_of_truncated() {
+        assert!(read_into(&[b'a'; 1024][..], 1024, &mut Vec::new()).is_ok());
+        let error = read_into(io::repeat(b'a'), 1024, &mut Vec::new()).unwrap_err();
+        assert_eq!(error.to_string(), "it is larger than the limit of 1 KiB");
+    }
+
+    #[test]
+    fn a_named_pipe_is_read_only_if_it_has_a_writer() {
+        let path = std::env::temp_dir().join(format!("chronik-pipe-{}", std::process::id()));
+        assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
+        thread::scope(|scope| {
+            scope.spawn(|| fs::write(&path, "a\r\n").unwrap());
+            assert_eq!(read(&path, 1024).unwrap(), "a\n");
+        });
+        assert_eq!(read(&path, 1024).unwrap_err().kind(), ErrorKind::TimedOut);
+        fs::remove_file(&path).unwrap();
+    }
+
+    #[test]
+    fn quotes_and_excess_length_are_removed() {
+        assert_eq!(["'a'", "\"a b\"", "\"a\",\"b\"", "\""].map(unquoted), ["a", "a b", "\"a\",\"b\"", "\""]);
+        assert_eq!([abridged("abcd", 4), abridged("aüüüb", 4)], ["abcd", "a…b"]);
+    }
+}

@@ -1,0 +1,42 @@
+//! Checks the files that a driver opens only when it first needs them.
+
+use std::path::Path;
+
+#[cfg(feature = "tls")]
+use super::tls::connector;
+use super::{fault::Fault, flag::ServerFlag, hooks, redis::port::Login, secret, tls::TlsFiles};
+
+/// Opens and parses each configured file. Returns one message for each unusable file, beginning with its flag.
+pub(crate) fn check_files(server: Option<&ServerFlag>, files: &TlsFiles) -> Vec<String> {
+    let hooks = if let Some(ServerFlag::Hooks(dir)) = server { Some(dir) } else { None };
+    let checks = [
+        ("--server", hooks.map(|dir| hooks::check(dir))),
+        ("--server-secret-file", files.secret.as_deref().map(|path| check_secret(server, path))),
+        #[cfg(feature = "tls")]
+        ("--server-ca-file", files.ca.as_deref().map(connector::check_ca)),
+        #[cfg(feature = "tls")]
+        ("--server-cert-file", files.cert.as_deref().map(connector::check_cert)),
+        #[cfg(feature = "tls")]
+        (
+            "--server-key-file",
+            files
+                .key
+                .as_deref()
+                .zip(files.cert.as_deref())
+                .map(|(key, cert)| connector::check_key(key, cert)),
+        ),
+    ];
+    checks.into_iter().filter_map(|(flag, checked)| Some(format!("{flag} {}", checked?.err()?))).collect()
+}
+
+fn check_secret(server: Option<&ServerFlag>, path: &Path) -> Result<(), String> {
+    let problem = |fault| if let Fault::Secret(problem) = fault { problem } else { fault.to_string() };
+    if matches!(server, Some(ServerFlag::Redis(_))) {
+        return Login::read(path).map(drop).map_err(problem);
+    }
+    let secret = secret::read(path).map_err(problem)?;
+    if matches!(server, Some(ServerFlag::Etcd(_))) && !secret.contains(':') {
+        return Err(format!("{}: the file must contain USER:PASSWORD", path.display()));
+    }
+    Ok(())
+}
