@@ -209,7 +209,7 @@ impl Machine {
         }
         self.review.mark_outdated();
         let report = self.note_server(report, now);
-        self.bootstrap.server_attests(report, now);
+        self.bootstrap.server_reports(report, now);
     }
 
     /// Notes what the server had reached before its report, where that counts, and returns the report as it is to be noted.

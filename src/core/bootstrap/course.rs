@@ -82,6 +82,15 @@ impl Bootstrap {
         self.finish_input(now);
     }
 
+    /// Like [`Self::server_attests`], but records a `bootstrap` response to a heartbeat, unless that would use up a completed look.
+    pub(crate) fn server_reports(&mut self, report: ServerReport, now: Instant) {
+        let may_initialise = !report.once && !report.has_state;
+        self.server_attests(report, now);
+        if may_initialise && self.outcome.decision.group().is_some() && !self.look.has_passed() {
+            self.server_asks(None, now);
+        }
+    }
+
     /// Takes back what the server here has reported about its group.
     pub fn retract(&mut self, now: Instant) {
         self.agreement.report(|own| own.group = None);

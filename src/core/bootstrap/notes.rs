@@ -5,6 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{founding::ClusterId, server::ServerReport, server_id::ServerId};
 
+/// Stands in for the server id when `bootstrap` was the response to an anonymous request. It is an id and not a variant of [`Told`]
+/// so that earlier versions can read the record; they treat it as another server and wait.
+const ANONYMOUS: &str = "(anonymous request)";
+
 /// Notes about the server beside this agent, in one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -48,8 +52,20 @@ pub enum Told {
     Nobody,
     /// The server of this id, and no other.
     Server(ServerId),
-    /// Somebody who did not say who he is, or servers of several ids: it may have been any.
+    /// Servers of several ids, so any server may have been told. Earlier versions also recorded an anonymous request this way.
     Anybody,
+}
+
+impl Told {
+    /// The record of an anonymous request, made before any server had reported itself.
+    pub(super) fn anonymous() -> Self {
+        Self::Server(ANONYMOUS.to_owned().try_into().expect("the constant is a valid server id"))
+    }
+
+    /// True if no identified server has been told to initialise.
+    fn is_unclaimed(&self) -> bool {
+        *self == Self::Nobody || *self == Self::anonymous()
+    }
 }
 
 /// The blank server that asks, by these notes.
@@ -93,13 +109,17 @@ impl Notes {
         self.number.is_some() && self.number < number
     }
 
-    /// Notes that a server is told to initialise; `None` is one that does not say who it is. Such a note stays one, whatever is
-    /// named later: it may have been about this very server.
+    /// Records that a server is told to initialise; `None` is an anonymous request.
+    ///
+    /// An anonymous request may come from a person or a monitor, so it is no evidence that a later server has lost data. It is
+    /// still recorded, because a server that never reports itself may start on it, and an override must not displace that server.
     pub(super) fn note_told(&mut self, server: Option<&ServerId>) {
         self.told = match (&self.told, server) {
-            (Told::Nobody, Some(id)) => Told::Server(id.clone()),
+            (Told::Nobody, None) => Told::anonymous(),
+            (_, None) => return,
+            (told, Some(id)) if told.is_unclaimed() => Told::Server(id.clone()),
             (Told::Server(told), Some(id)) if told == id => return,
-            _ => Told::Anybody,
+            (_, Some(_)) => Told::Anybody,
         };
     }
 
@@ -117,11 +137,7 @@ impl Notes {
     /// Judges a blank server.
     pub(super) fn judge_blank(&self, server: &ServerReport) -> Blank {
         let id = &server.server_id;
-        let is_told = match &self.told {
-            Told::Nobody => true,
-            Told::Server(told) => told == id,
-            Told::Anybody => false,
-        };
+        let is_told = self.told.is_unclaimed() || matches!(&self.told, Told::Server(told) if told == id);
         // A first start may have failed before anything was written, such as for a port that was taken.
         let is_unwritten = server.unwritten && self.start_of(id).is_some();
         if is_told && (is_unwritten || !self.begun) { Blank::New } else { Blank::Again }
@@ -168,12 +184,15 @@ mod tests {
     }
 
     #[test]
-    fn a_note_without_an_id_stays_one() {
+    fn an_anonymous_request_neither_claims_nor_releases_the_first_start() {
         let mut notes = Notes::new([1; 16].into());
         notes.note_told(None);
+        assert!(notes.is_own(), "a server that never reports itself may have started");
+        assert_eq!(notes.judge_blank(&blank("a")), Blank::New);
         notes.note_told(Some(&server("a")));
-        assert_eq!(notes.told, Told::Anybody);
-        assert_eq!(notes.judge_blank(&blank("a")), Blank::Again);
+        notes.note_told(None);
+        assert_eq!(notes.told, Told::Server(server("a")));
+        assert_eq!(notes.judge_blank(&blank("b")), Blank::Again);
     }
 
     #[test]

@@ -7,10 +7,21 @@
 //! ([`agent`], the only translation). So the search sees all that the machine does, and none of its clocks: a wait ends, and a hold
 //! ends, at any moment. [`conformance`] holds the translation against machines that live on.
 //!
-//! Kinds of servers: `E` is started by `exec`; `p` polls, attests, and loses its id with its data; `P` asks first before anybody
-//! has attested, and is `p` from then on; `K` keeps its id though it loses its data, and `k` does so and attests its data before it
-//! votes; `U` attests nothing. A poller that names no id but attests has one: it is `p`. A driver's word is nothing of its own yet:
-//! a server beside one is `E` or `p`, seen blank only while it waits.
+//! Kinds of servers:
+//!
+//! | kind | behaviour |
+//! |---|---|
+//! | `E` | started by `exec` |
+//! | `p` | reports itself, then polls; loses its id with its data |
+//! | `H` | like `p`, but starts on the response to its heartbeat |
+//! | `P` | may start on an anonymous response, and reports its data before it votes |
+//! | `L` | like `P`, but may vote before its first report; unsafe |
+//! | `k` | keeps its id when it loses its data, and reports its data before it votes |
+//! | `K` | like `k`, but may vote before it reports its data; unsafe |
+//! | `U` | never reports itself; unsafe |
+//!
+//! A server with a driver is `E` or `p`. An instance may also have readers: people and monitors that request the decision
+//! anonymously at any time.
 
 mod agent;
 mod conformance;

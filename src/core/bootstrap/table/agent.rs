@@ -87,6 +87,7 @@ fn record(me: usize, of: &Founder) -> FoundingRecord {
     let mut notes = Notes { begun: of.begun, named: true, ..Notes::new(founding.id()) };
     notes.told = match of.told {
         Told::Nobody => Noted::Nobody,
+        Told::Anonymous => Noted::anonymous(),
         Told::This => Noted::Server(this_server()),
         Told::Former => Noted::Server("former".to_owned().try_into().unwrap()),
         Told::Anybody => Noted::Anybody,
@@ -162,6 +163,7 @@ impl Agent {
         let notes = record.notes.as_ref().unwrap();
         let told = match &notes.told {
             Noted::Nobody => Told::Nobody,
+            told if *told == Noted::anonymous() => Told::Anonymous,
             Noted::Server(id) if *id == this_server() => Told::This,
             Noted::Server(_) => Told::Former,
             Noted::Anybody => Told::Anybody,
@@ -184,7 +186,7 @@ impl Agent {
 
     /// The server, or whoever starts it, says whether it has data.
     pub(super) fn attest(&mut self, kind: Kind, has_state: bool) {
-        self.machine.server_attests(report(kind, has_state), self.now);
+        self.machine.server_reports(report(kind, has_state), self.now);
         self.save();
     }
 

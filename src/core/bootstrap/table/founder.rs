@@ -7,8 +7,12 @@ pub(super) enum Kind {
     Exec,
     /// `p`: polls, attests, and loses its id with its data.
     Polls,
-    /// `P`: asks before anybody has attested, and is `p` from then on.
+    /// `H`: like `p`, but starts on the response to its heartbeat.
+    Heartbeats,
+    /// `P`: may start on an anonymous response, and reports its data before it votes.
     AsksFirst,
+    /// `L`: may start on an anonymous response, and vote before its first report.
+    ReportsLate,
     /// `K`: keeps its id when it loses its data.
     KeepsId,
     /// `k`: keeps its id, and attests its data before it votes.
@@ -22,7 +26,9 @@ impl Kind {
         match letter {
             'E' => Self::Exec,
             'p' => Self::Polls,
+            'H' => Self::Heartbeats,
             'P' => Self::AsksFirst,
+            'L' => Self::ReportsLate,
             'K' => Self::KeepsId,
             'k' => Self::KeepsIdAttests,
             'U' => Self::Unknown,
@@ -39,8 +45,14 @@ impl Kind {
 /// A rule that is left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mutant {
-    /// `c`: a note without id becomes one with the id that is named next.
-    NamedLater,
+    /// An anonymous request counts as the start of an unknown server.
+    ReadClaims,
+    /// An anonymous request replaces the id of the server that was told.
+    ReadReleases,
+    /// The record of an anonymous request is kept when an identified server is told.
+    StaysAnonymous,
+    /// The response to a heartbeat is not recorded.
+    IgnoresHeartbeat,
     /// `d`: a server that finds no data starts on the answer that was for its data.
     StartsBlank,
     /// `S`: all were seen blank, but not at one moment.
@@ -53,8 +65,6 @@ pub(super) enum Mutant {
     BeginsLate,
     /// `s`: that data was attested is not noted.
     IgnoresData,
-    /// `u`: that somebody without an id was told is not noted.
-    IgnoresNameless,
     /// `x`: a server that cannot be looked at counts as blank.
     UnseenIsBlank,
     /// `o`: one other founder is looked at.
@@ -78,13 +88,23 @@ pub(super) struct Instance {
     pub(super) pollers_seen: bool,
     /// False leaves out that nobody is started while another looks (`f`).
     pub(super) holds: bool,
+    /// True if people and monitors request the decision anonymously.
+    pub(super) readers: bool,
 }
 
 impl Instance {
     pub(super) fn of(kinds: &str) -> Self {
         let kinds: Vec<Kind> = kinds.chars().map(Kind::of).collect();
         let kinds = kinds.try_into().expect("three founders");
-        Self { kinds, mutant: None, at_once: false, terms: 1, pollers_seen: true, holds: true }
+        Self {
+            kinds,
+            mutant: None,
+            at_once: false,
+            terms: 1,
+            pollers_seen: true,
+            holds: true,
+            readers: false,
+        }
     }
 }
 
@@ -92,6 +112,8 @@ impl Instance {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Told {
     Nobody,
+    /// Only anonymous requests.
+    Anonymous,
     /// The one of the id that is there now.
     This,
     /// One of an id that was there before.
@@ -163,9 +185,9 @@ impl Founder {
         disk: None,
     };
 
-    /// True if a blank server here may have been there before.
+    /// True if the agent has recorded an identified server.
     pub(super) fn is_noted(&self) -> bool {
-        self.begun || self.told != Told::Nobody
+        self.begun || !matches!(self.told, Told::Nobody | Told::Anonymous)
     }
 
     /// The directory emptied, with all that runs in it.
@@ -188,7 +210,7 @@ impl Founder {
     }
 
     /// The founder with notes that mean the same as its own: one that has begun, one that was told under a former id and one that
-    /// was told without an id are judged alike for ever, as `instances::notes_that_are_judged_alike_lead_alike` checks.
+    /// was told under several ids are judged alike for ever, as `instances::notes_that_are_judged_alike_lead_alike` checks.
     pub(super) fn plain(self) -> Self {
         let is_dirty = self.begun || matches!(self.told, Told::Former | Told::Anybody);
         let told = if is_dirty { Told::Nobody } else { self.told };

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    agent::{Agent, is_seen},
+    agent::{Agent, Answer, is_seen},
     ends::{End, ends},
     founder::{Founder, Instance, Kind, Mutant, Told},
     search::{Explorer, Write},
@@ -60,7 +60,7 @@ fn before_the_write(lost: u8) -> impl Fn(&End) -> bool {
 /// Every kind alone, as it is shipped, with a look as one step, and in two terms.
 #[test]
 fn three_of_a_kind_lose_no_write_and_have_no_two_leaders() {
-    for kinds in ["EEE", "ppp", "PPP", "kkk"] {
+    for kinds in ["EEE", "ppp", "HHH", "PPP", "kkk"] {
         for at_once in [true, false] {
             let explorer = search(kinds, |instance| instance.at_once = at_once);
             println!("{kinds}, look at once {at_once}: {} states", explorer.ways.len());
@@ -152,8 +152,50 @@ fn without_a_lost_disk_no_race_leaves_a_server_behind() {
 }
 
 #[test]
-fn a_note_without_id_that_is_named_later_is_caught() {
-    caught("PPP", Some(Mutant::NamedLater), false);
+fn anonymous_reads_lose_no_write_and_strand_no_founder() {
+    for kinds in ["EEE", "ppp", "HHH", "PPP", "kkk"] {
+        let explorer = search(kinds, |instance| instance.readers = true);
+        println!("{kinds} with readers: {} states", explorer.ways.len());
+        assert_eq!(stranded(&explorer), None, "{kinds}");
+    }
+}
+
+/// A founder whose empty server may initialise before an anonymous read, and may not after it.
+fn stranded(explorer: &Explorer) -> Option<Founder> {
+    let instance = &explorer.instance;
+    let may_initialise = |founder: &Founder| {
+        let founder = Founder { look: None, disk: None, ..*founder };
+        Agent::beside_waiting(0, instance.kinds[0], &founder).answer() == Answer::Bootstrap
+    };
+    let founders = (0..explorer.founders()).map(|number| *explorer.founder(number));
+    founders.filter(may_initialise).find(|founder| {
+        let mut steps = steps::steps(0, founder, instance).into_iter();
+        steps.any(|step| step.label == steps::READ && !may_initialise(&step.next))
+    })
+}
+
+#[test]
+fn a_read_that_counts_as_a_start_is_caught() {
+    for kinds in ["EEE", "ppp"] {
+        let explorer = search(kinds, |instance| {
+            (instance.readers, instance.at_once, instance.mutant) = (true, true, Some(Mutant::ReadClaims));
+        });
+        assert_eq!(stranded(&explorer), Some(Founder::NEW), "{kinds}");
+    }
+}
+
+#[test]
+fn a_read_that_hides_a_start_is_caught() {
+    for mutant in [Mutant::ReadReleases, Mutant::StaysAnonymous] {
+        let instance = Instance { mutant: Some(mutant), readers: true, ..Instance::of("ppp") };
+        let broken = Explorer::new(instance).search().expect_err("it was not caught");
+        println!("{mutant:?}: {broken}");
+    }
+}
+
+#[test]
+fn an_unrecorded_response_to_a_heartbeat_is_caught() {
+    caught("HHH", Some(Mutant::IgnoresHeartbeat), false);
 }
 
 #[test]
@@ -188,11 +230,6 @@ fn data_that_was_attested_and_not_noted_is_caught() {
 }
 
 #[test]
-fn an_answer_to_the_nameless_that_is_not_noted_is_caught() {
-    caught("PPP", Some(Mutant::IgnoresNameless), false);
-}
-
-#[test]
 fn a_server_that_cannot_be_looked_at_and_counts_as_blank_is_caught() {
     caught("EEE", Some(Mutant::UnseenIsBlank), false);
 }
@@ -215,6 +252,12 @@ fn a_look_that_decides_once_the_group_exists_is_caught() {
 #[test]
 fn an_id_that_outlives_the_data_is_caught() {
     caught("KKK", None, false);
+}
+
+/// The agent receives the same requests as from a reader followed by a new server, so no rule can tell the two apart.
+#[test]
+fn a_disk_that_is_lost_before_the_first_report_is_not_seen() {
+    caught("LLL", None, false);
 }
 
 #[test]

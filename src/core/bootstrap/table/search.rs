@@ -108,8 +108,7 @@ impl Explorer {
     }
 
     pub(super) fn number(&mut self, founder: Founder) -> u16 {
-        let is_merged = self.instance.mutant != Some(Mutant::NamedLater);
-        let founder = if is_merged { founder.plain() } else { founder };
+        let founder = founder.plain();
         let next = u16::try_from(self.founders.len()).unwrap();
         let number = *self.numbers.entry(founder).or_insert(next);
         if number == next {

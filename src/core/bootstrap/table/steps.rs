@@ -5,11 +5,17 @@ use super::{
     founder::{Disk, Founder, Instance, Kind, Mutant, Process, Progress, Step, Told},
 };
 
+/// The label of an anonymous request by a person or a monitor.
+pub(super) const READ: &str = "is read anonymously";
+
 /// The steps of founder `me`.
 pub(super) fn steps(me: usize, of: &Founder, instance: &Instance) -> Vec<Step> {
     let mut steps =
         Steps { me, of: *of, kind: instance.kinds[me], mutant: instance.mutant, steps: Vec::new() };
     steps.fail();
+    if instance.readers {
+        steps.read();
+    }
     match of.process {
         Process::Waits => steps.ask(),
         Process::Told if steps.kind == Kind::Exec => steps.begin(),
@@ -56,9 +62,28 @@ impl Steps {
         self.add_failure(of.wiped(self.kind), label, of.disk.is_some());
     }
 
+    /// An anonymous request to an agent that has had no report since it started, or has that of a waiting server.
+    fn read(&mut self) {
+        let of = self.of;
+        let mut agents = vec![Agent::restarted(self.me, &of)];
+        if of.process == Process::Waits && self.kind != Kind::Unknown {
+            agents.push(Agent::beside_waiting(self.me, self.kind, &of));
+        }
+        for mut agent in agents {
+            let is_told = agent.ask(false) == Answer::Bootstrap;
+            let mut next = agent.founder(&of);
+            match self.mutant {
+                Some(Mutant::ReadClaims) if next.told == Told::Anonymous => next.told = Told::Anybody,
+                Some(Mutant::ReadReleases) if is_told => next.told = Told::Anonymous,
+                _ => {}
+            }
+            self.add_failure(next, READ, false);
+        }
+    }
+
     /// A question of the one that starts the server, as its kind asks it.
     fn ask(&mut self) {
-        if self.kind == Kind::AsksFirst && !self.of.is_noted() {
+        if matches!(self.kind, Kind::AsksFirst | Kind::ReportsLate) && !self.of.is_noted() {
             self.ask_so(false, false);
         }
         let attests = self.kind != Kind::Unknown;
@@ -68,11 +93,9 @@ impl Steps {
     fn ask_so(&mut self, attests: bool, names: bool) {
         let has_data = self.of.disk.is_some();
         let mut asked = self.of;
-        match self.mutant {
-            Some(Mutant::NamedLater) if names && asked.told == Told::Anybody => asked.told = Told::This,
-            // The answer of a look that was made before is still there.
-            Some(Mutant::LookDecides) if asked.look == Some(Progress::PASSED) => asked.established = false,
-            _ => {}
+        // The answer of a look that was made before is still there.
+        if self.mutant == Some(Mutant::LookDecides) && asked.look == Some(Progress::PASSED) {
+            asked.established = false;
         }
         let mut agent = if attests {
             Agent::beside_waiting(self.me, self.kind, &asked)
@@ -82,7 +105,8 @@ impl Steps {
         if attests {
             agent.attest(self.kind, has_data);
         }
-        let answer = if self.kind == Kind::Exec { agent.answer() } else { agent.ask(names) };
+        let asks = !matches!(self.kind, Kind::Exec | Kind::Heartbeats);
+        let answer = if asks { agent.ask(names) } else { agent.answer() };
         let process = match (answer, has_data) {
             (Answer::Wait, _) => Process::Waits,
             (Answer::Bootstrap, false) => Process::Told,
@@ -100,8 +124,10 @@ impl Steps {
         if self.mutant == Some(Mutant::NotesLate) && answer == Answer::Bootstrap && self.kind != Kind::Exec {
             self.add_failure(unnoted, "is told bootstrap, agent killed before it notes it", false);
         }
-        if self.mutant == Some(Mutant::IgnoresNameless) && !names && self.kind != Kind::Exec {
-            next = unnoted;
+        match self.mutant {
+            Some(Mutant::StaysAnonymous) if self.of.told == Told::Anonymous => next = unnoted,
+            Some(Mutant::IgnoresHeartbeat) if !asks => next = unnoted,
+            _ => {}
         }
         let label = match (process, attests) {
             (Process::Told, true) => "is told bootstrap",
@@ -143,7 +169,9 @@ impl Steps {
         let disk = Some(of.disk.unwrap_or_default());
         let up = Founder { process: Process::Up, disk, look: self.look_after(), ..of };
         let started = match (self.kind, self.mutant) {
-            (Kind::KeepsIdAttests, mutant) if mutant != Some(Mutant::IgnoresData) => self.attested(&up),
+            (Kind::KeepsIdAttests | Kind::AsksFirst, mutant) if mutant != Some(Mutant::IgnoresData) => {
+                self.attested(&up)
+            }
             (Kind::Exec, Some(Mutant::BeginsLate)) => up,
             _ => up,
         };
