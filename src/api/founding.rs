@@ -163,7 +163,7 @@ pub struct Server {
     pub has_state: bool,
     /// The cluster of that data, if it named one.
     pub cluster_id: Option<ClusterId>,
-    /// True if the report is recent enough for the server to count as running; null if it reports only once.
+    /// True if the last heartbeat is at most 30 s old, false if repeated heartbeats have stopped, and otherwise null.
     pub up: Option<bool>,
 }
 
@@ -320,6 +320,28 @@ pub struct ResetRequest {
 pub struct ResetAnswer {
     /// The id under which the agent starts over; null if it goes on.
     pub new_id: Option<NodeId>,
+}
+
+/// The whole response to `POST /v1/bootstrap/reset`. A separate type, because callers may build a [`ResetAnswer`] by literal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ResetAnswer", description = "The answer to `POST /v1/bootstrap/reset`.")]
+pub(crate) struct ResetResponse {
+    /// The extent of the reset. Some earlier agents omit it.
+    #[serde(default)]
+    pub(crate) forgotten: Option<Forgotten>,
+    /// The agent's new identity.
+    #[serde(flatten)]
+    pub(crate) answer: ResetAnswer,
+}
+
+/// The extent of a reset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Forgotten {
+    /// One cluster; the agent keeps its id and any other cluster.
+    Rival,
+    /// Everything; the agent starts over as a new node.
+    Everything,
 }
 
 /// `POST /v1/bootstrap/resolve`.

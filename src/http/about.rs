@@ -11,6 +11,7 @@ use super::{
     bounds::{BODY_MAX, HEAD_MAX, HEADERS_MAX, WAIT_MAX},
     founding,
     json::json,
+    local_server,
     members::coordinate,
     problem::Problem,
     query::Query,
@@ -33,6 +34,8 @@ pub(super) async fn myself(
     let about = &snapshot.about;
     let config = &api.shared.configuration.now().config;
     let member = snapshot.myself();
+    let server = local_server::attested(&api.shared.last_report, &snapshot);
+    let up = u8::from(server.as_ref().is_some_and(|server| server.up == Some(true)));
     let body = json(&api::Myself {
         index: index(&snapshot),
         cluster: about.cluster.clone(),
@@ -50,13 +53,13 @@ pub(super) async fn myself(
         joined: snapshot.joined,
         leaving: snapshot.leaving,
         coordinate: member.and_then(|member| member.coordinate.as_ref()).map(coordinate),
-        server: snapshot.founding.server.as_ref().map(founding::attested),
+        server,
         driver: snapshot.server.as_deref().map(founding::driver),
     });
     let (joined, leaving) = (u8::from(snapshot.joined), u8::from(snapshot.leaving));
     let seen = snapshot.server.as_ref().map(|server| (server.index, server.applied)).unwrap_or_default();
     let (seen, applied) = (seen.0, seen.1.unwrap_or_default());
-    let more = format!("{joined}-{leaving}-{}-{seen}-{applied}", snapshot.founding.index);
+    let more = format!("{joined}-{leaving}-{}-{seen}-{applied}-{up}", snapshot.founding.index);
     Ok(Answer::new(&snapshot, index(&snapshot), body).tagged(&more).to_client(&headers))
 }
 

@@ -1,40 +1,32 @@
-//! The bootstrap: `GET /v1/bootstrap`, the reports of the co-located server, and the requests of an operator.
+//! The routes below `/v1/bootstrap`, and the decision in the API's schema.
 
 use std::{collections::BTreeSet, fmt::Display, str::FromStr, sync::Arc, time::Duration};
 
-use axum::{
-    body::Body,
-    extract::State,
-    http::{HeaderMap, Uri},
-    response::Response,
-};
+use axum::{body::Body, extract::State, http::HeaderMap, response::Response};
 use bytes::Bytes;
 
 use super::{
-    answer::Answer,
     body::read,
     group,
     json::{done, json},
     offers,
     person::Person,
     problem::Problem,
-    query::Query,
     rendered::Rendered,
     state::Api,
 };
 use crate::{
     api::{self, founding as shape, words::Words},
     bootstrap::{
-        Cluster, ClusterId, Conflict, DataLoss, Decision, EstablishedReport, Gone, Reason, ResetRefused,
-        Server, ServerId, ServerReport, Status, VoterRef, VoterReport,
+        Cluster, Conflict, DataLoss, Decision, EstablishedReport, Gone, Reason, ResetRefused, Status,
+        VoterRef, VoterReport,
     },
     handle::{NotDone, Verdict},
-    node::{Epoch, check_endpoint},
-    servers::{Belonging, Identity, Leader, Seen},
+    node::check_endpoint,
+    servers::{Leader, Seen},
     snapshot::Snapshot,
 };
 
-const SERVER_SHAPE: &str = r#"send {"server_id":"…","has_state":false,"cluster_id":null}"#;
 const ESTABLISHED_SHAPE: &str = r#"send {"cluster_id":"…","config_index":7,"voters":[{"id":"…"},{"ordinal":2},{"endpoint":{"raft":"10.0.0.9:5001"}}]}"#;
 const OVERRIDE_SHAPE: &str = r#"send {"founders":["…"]} with the ids that `chronik-agent members` lists"#;
 const RESET_SHAPE: &str = r#"send {"i_will_lose_data":false}"#;
@@ -43,83 +35,6 @@ const VOUCH_SHAPE: &str = r#"send {"gone":"…"} with the id or the address of a
 
 /// Time in which founders that are alive answer an operator's founding: a few messages, and a write to each disk.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(3);
-
-fn index(snapshot: &Snapshot) -> u64 {
-    snapshot.founding.index
-}
-
-/// The server's own question, which is noted, unless it says `look=true`.
-pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    let query = Query::of(&uri, &["look", "server_id"])?;
-    let looks = match query.one("look")? {
-        None | Some("false") => false,
-        Some("true" | "") => true,
-        Some(other) => return Err(Problem::bad_request(format!("`look={other}` is neither true nor false"))),
-    };
-    let server_id = query.one("server_id")?.map(server_id).transpose()?;
-    let snapshot = api.snapshot(&query, index).await?;
-    let decision = snapshot.founding.decision_for(server_id.as_ref());
-    let told = match (looks, &decision) {
-        // It is told only what is on disk, and that it was told.
-        (false, Decision::Bootstrap(_)) => Some(api.handle.ask_decision(server_id.clone()).await?),
-        // That it waits is noted, so that founders who look see it; no answer depends on that.
-        (false, Decision::Wait { .. }) => api.handle.ask_decision(server_id.clone()).await.ok(),
-        _ => None,
-    };
-    let latest = if told.is_some() { api.handle.snapshot() } else { Arc::clone(&snapshot) };
-    let outdated = told.filter(|told| *told != latest.founding.decision);
-    // Such an answer keeps the former index, so that the next wait ends at once.
-    let index = index(if outdated.is_some() { &snapshot } else { &latest });
-    let body = match outdated {
-        Some(decision) => json(&bootstrap(&Status { decision, index, ..Status::clone(&latest.founding) })),
-        None => rendered_for(&api.shared.rendered, &latest, server_id.as_ref()),
-    };
-    Ok(Answer::new(&latest, index, body).to_client(&headers))
-}
-
-fn start(number: u64) -> Result<u64, Problem> {
-    let last = Epoch::LAST.0;
-    let too_large = || Problem::bad_request(format!("`starts`: {number} is too large: send at most {last}"));
-    if number <= last { Ok(number) } else { Err(too_large()) }
-}
-
-fn server_id(text: &str) -> Result<ServerId, Problem> {
-    text.to_owned().try_into().map_err(|error| wrong("server_id", &error))
-}
-
-/// The co-located server's report of itself; the answer is the decision that follows, or by which it is started.
-pub(super) async fn server(
-    State(api): State<Api>,
-    headers: HeaderMap,
-    body: Body,
-) -> Result<Response, Problem> {
-    let request: shape::ServerRequest = read(&headers, body, SERVER_SHAPE).await?;
-    let named = request.cluster_id.as_deref().map(|id| parse("cluster_id", id)).transpose()?;
-    let report = ServerReport {
-        server_id: server_id(&request.server_id)?,
-        has_state: request.has_state,
-        cluster_id: named.or(request.group.and_then(|group| cluster_of(&api, group))),
-        once: request.once,
-        starts: request.starts.map(start).transpose()?,
-        unwritten: request.unwritten,
-    };
-    let asker = report.server_id.clone();
-    if request.begun {
-        let decision = api.handle.begin(report).await?;
-        let founding = Status { decision, ..Status::clone(&api.handle.snapshot().founding) };
-        return Ok(done(json(&bootstrap(&founding))));
-    }
-    api.handle.attest(report).await?;
-    Ok(done(rendered_for(&api.shared.rendered, &api.handle.snapshot(), Some(&asker))))
-}
-
-/// The cluster of a server of this group, as far as the group proves it.
-fn cluster_of(api: &Api, group: String) -> Option<ClusterId> {
-    let driver = api.shared.driver.as_deref()?;
-    let identity = Identity { group, member: String::new() };
-    let snapshot = api.handle.snapshot();
-    Belonging::of(driver, &snapshot.about.cluster, &identity, snapshot.founding.cluster.as_ref()).proven()
-}
 
 /// The co-located server's report that its group exists; the answer is the decision that follows.
 pub(super) async fn established(
@@ -203,12 +118,18 @@ pub(super) async fn reset(
 ) -> Result<Response, Problem> {
     let request: shape::ResetRequest = read(&headers, body, RESET_SHAPE).await?;
     let consent = if request.i_will_lose_data { DataLoss::Allowed } else { DataLoss::Refused };
+    let response = |forgotten, new_id| {
+        done(json(&shape::ResetResponse {
+            forgotten: Some(forgotten),
+            answer: shape::ResetAnswer { new_id },
+        }))
+    };
     if let Some(cluster_id) = &request.cluster_id {
         api.handle.resolve(parse("cluster_id", cluster_id)?, Verdict::Over, by).await?;
-        return Ok(done(json(&shape::ResetAnswer { new_id: None })));
+        return Ok(response(shape::Forgotten::Rival, None));
     }
     match api.handle.reset(consent, by).await {
-        Ok(new_id) => Ok(done(json(&shape::ResetAnswer { new_id: Some(new_id) }))),
+        Ok(new_id) => Ok(response(shape::Forgotten::Everything, Some(new_id))),
         // The remedy in the words of this API, not in those of the command line.
         Err(NotDone::Refused(ResetRefused(id))) => {
             let remedy = "forgetting it needs \"i_will_lose_data\":true";
@@ -218,10 +139,11 @@ pub(super) async fn reset(
     }
 }
 
-fn wrong(field: &str, error: &impl Display) -> Problem {
+pub(super) fn wrong(field: &str, error: &impl Display) -> Problem {
     Problem::bad_request(format!("`{field}`: {error}"))
 }
-fn parse<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, Problem> {
+
+pub(super) fn parse<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, Problem> {
     text.parse().map_err(|error| wrong(field, &error))
 }
 
@@ -270,16 +192,7 @@ fn decision_now(api: &Api) -> Response {
     done(rendered(&api.shared.rendered, &api.handle.snapshot()))
 }
 
-/// The whole answer to the server of this id.
-fn rendered_for(cache: &Rendered, snapshot: &Arc<Snapshot>, asker: Option<&ServerId>) -> Bytes {
-    let decision = snapshot.founding.decision_for(asker);
-    if decision == snapshot.founding.decision {
-        return rendered(cache, snapshot);
-    }
-    json(&bootstrap(&Status { decision, ..Status::clone(&snapshot.founding) }))
-}
-
-fn bootstrap(founding: &Status) -> shape::Bootstrap {
+pub(super) fn bootstrap(founding: &Status) -> shape::Bootstrap {
     let facts = summary(founding);
     let mut answer = shape::Bootstrap {
         index: founding.index,
@@ -346,16 +259,6 @@ pub(super) fn codes(founding: &Status) -> BTreeSet<&'static str> {
     };
     codes.extend(founding.fault.as_ref().map(Reason::code));
     codes
-}
-
-/// The co-located server in the API's shape.
-pub(super) fn attested(server: &Server) -> shape::Server {
-    shape::Server {
-        server_id: server.report.server_id.to_string(),
-        has_state: server.report.has_state,
-        cluster_id: server.report.cluster_id,
-        up: server.up,
-    }
 }
 
 /// The co-located server in the API's shape, as its driver saw it last.

@@ -43,8 +43,10 @@ const NONE: [(&str, &str); 0] = [];
 pub(super) async fn get(State(api): State<Api>, headers: HeaderMap) -> Response {
     let accepts = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let is_open = accepts.into_iter().any(|value| value.contains("application/openmetrics-text"));
+    let snapshot = api.handle.snapshot();
     let view = View {
-        snapshot: api.handle.snapshot(),
+        has_heartbeat: api.shared.last_report.is_fresh_heartbeat(&snapshot),
+        snapshot,
         own: api.shared.untaken.use_now(),
         readings: api.shared.configuration.now().readings,
     };
@@ -130,6 +132,8 @@ impl Collector for OfProcess {
 #[derive(Debug)]
 struct View {
     snapshot: Arc<Snapshot>,
+    /// True if the local server has sent a heartbeat recently, even if only one.
+    has_heartbeat: bool,
     /// The bound of this API.
     own: Use,
     /// Number of times that the configuration was read.
@@ -143,7 +147,7 @@ impl Collector for View {
         members(page, snapshot)?;
         quorum(page, snapshot)?;
         bootstrap(page, snapshot)?;
-        server(page, snapshot)?;
+        server(page, snapshot, self.has_heartbeat)?;
         discovery(page, snapshot)?;
         budgets(page, || snapshot.budgets.iter().chain([&self.own]))?;
         told(page, snapshot)?;
@@ -252,8 +256,9 @@ fn bootstrap(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
 }
 
 /// The server beside the agent. Samples are absent where nothing is known.
-fn server(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
-    let up = snapshot.myself().and_then(|member| member.founding.server_up).map(u64::from);
+fn server(page: &mut Page<'_>, snapshot: &Snapshot, has_heartbeat: bool) -> fmt::Result {
+    let up = snapshot.myself().and_then(|member| member.founding.server_up);
+    let up = up.or(has_heartbeat.then_some(true)).map(u64::from);
     let seen = snapshot.server.as_deref();
     let answering = seen.filter(|seen| seen.answers);
     let leads = |seen: &Seen| seen.leader.as_ref().is_some_and(|leader| leader.id == Some(snapshot.about.id));
@@ -350,6 +355,7 @@ mod tests {
     fn the_text_is_the_one_that_dashboards_read() {
         let view = View {
             snapshot: Arc::new(sample::snapshot(7)),
+            has_heartbeat: false,
             own: Use { name: "api_bytes", used: 0, limit: 9, refused: 2 },
             readings: 1,
         };

@@ -17,7 +17,7 @@ use super::{
     contract::{self, Route},
     discovery, events, founding,
     json::{done, json},
-    keys, members, metrics, notices,
+    keys, local_server, members, metrics, notices,
     problem::Problem,
     quorum, reachability, rtt,
     state::Api,
@@ -64,7 +64,7 @@ fn members() -> Vec<Route> {
             .answers::<api::Myself>()
             .polls(),
         get("/v1/quorum", "the quorum as this agent sees it", quorum::get).answers::<api::Quorum>().polls(),
-        get("/v1/bootstrap", "the decision: what the server is to do", founding::get)
+        get("/v1/bootstrap", "the decision: what the server is to do", local_server::get)
             .answers::<api::founding::Bootstrap>()
             .asks(&["look", "server_id"])
             .polls(),
@@ -90,7 +90,7 @@ fn members() -> Vec<Route> {
             founding::reset,
         )
         .takes::<api::founding::ResetRequest>()
-        .answers::<api::founding::ResetAnswer>(),
+        .answers::<api::founding::ResetResponse>(),
         post("/v1/bootstrap/resolve", "an operator says which of two clusters is meant", founding::resolve)
             .takes::<api::founding::ResolveRequest>()
             .answers::<api::founding::Bootstrap>(),
@@ -149,8 +149,9 @@ fn routes() -> Vec<Route> {
         put(
             "/v1/server",
             "the server reports who it is and whether it holds data; every 10 s, as its heartbeat",
-            founding::server,
+            local_server::put,
         )
+        .asks(&["launcher"])
         .takes::<api::founding::ServerRequest>()
         .answers::<api::founding::Bootstrap>(),
         get("/v1/discovery", "the last answer of each provider", discovery::get)

@@ -7,6 +7,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{
     bounds::{Capacity, UNTAKEN_MAX},
+    last_report::LastReport,
     problem::Problem,
     query::{Poll, Query},
     rendered::Rendered,
@@ -39,6 +40,7 @@ pub(super) struct Shared {
     pub(super) capacity: Capacity,
     /// One permit for each request that waits for a change.
     pub(super) polls: Arc<Semaphore>,
+    pub(super) last_report: LastReport,
     pub(super) rendered: Rendered,
     pub(super) requests: Requests,
     /// Long answers that clients have not taken yet.
@@ -55,6 +57,7 @@ impl Shared {
             driver: server.map(|server| server.driver(&Endpoints::new(), &TlsFiles::default(), None)),
             capacity,
             polls: Arc::new(Semaphore::new(capacity.long_polls)),
+            last_report: LastReport::default(),
             rendered: Rendered::new(),
             requests: Requests::new(),
             untaken: Budget::new("api_bytes", UNTAKEN_MAX, UNTAKEN_MAX),

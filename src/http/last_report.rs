@@ -1,0 +1,56 @@
+//! Details of the last `PUT /v1/server` that the report in the snapshot does not have.
+
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+
+use crate::{
+    bootstrap::{ServerId, ServerReport},
+    snapshot::Snapshot,
+};
+
+/// Three of the documented heartbeat intervals, as for repeated heartbeats in the core.
+const FRESH_FOR: Duration = Duration::from_secs(30);
+
+/// The last report that arrived over HTTP.
+#[derive(Debug, Default)]
+pub(super) struct LastReport(watch::Sender<Option<Received>>);
+
+#[derive(Debug)]
+struct Received {
+    server_id: ServerId,
+    once: bool,
+    is_launcher: bool,
+    at: Instant,
+}
+
+impl LastReport {
+    /// Records a report. Call it before the report is passed to the core, so that no snapshot is newer.
+    pub(super) fn set(&self, report: &ServerReport, is_launcher: bool) {
+        #[expect(clippy::disallowed_methods, reason = "the HTTP layer is outside the sans-IO core")]
+        let at = Instant::now();
+        let server_id = report.server_id.clone();
+        self.0.send_replace(Some(Received { server_id, once: report.once, is_launcher, at }));
+    }
+
+    /// True if the local server's launcher announces every start with `begun`. An anonymous request then never starts it.
+    pub(super) fn is_from_launcher(&self, snapshot: &Snapshot) -> bool {
+        self.is_current_and(snapshot, |last| last.once && last.is_launcher)
+    }
+
+    /// True if the server has sent a heartbeat recently. This is for display only: the quorum and the exclusion of a second
+    /// server need a repeated heartbeat, and a driver's verdict takes precedence.
+    pub(super) fn is_fresh_heartbeat(&self, snapshot: &Snapshot) -> bool {
+        snapshot.server.is_none()
+            && self.is_current_and(snapshot, |last| !last.once && last.at.elapsed() <= FRESH_FOR)
+    }
+
+    /// False if the core holds another report, such as one from a driver or a library call.
+    fn is_current_and(&self, snapshot: &Snapshot, test: impl FnOnce(&Received) -> bool) -> bool {
+        let Some(current) = snapshot.founding.server.as_ref().map(|server| &server.report) else {
+            return false;
+        };
+        let is_current = |last: &&Received| last.server_id == current.server_id && last.once == current.once;
+        self.0.borrow().as_ref().filter(is_current).is_some_and(test)
+    }
+}

@@ -1,0 +1,151 @@
+//! The local server's requests for its decision: `GET /v1/bootstrap` and `PUT /v1/server`.
+
+use std::sync::Arc;
+
+use axum::{
+    body::Body,
+    extract::State,
+    http::{HeaderMap, Uri},
+    response::Response,
+};
+use bytes::Bytes;
+
+use super::{
+    answer::Answer,
+    body::read,
+    founding::{bootstrap, parse, rendered, wrong},
+    json::{done, json},
+    last_report::LastReport,
+    problem::Problem,
+    query::Query,
+    rendered::Rendered,
+    state::Api,
+};
+use crate::{
+    api::founding as shape,
+    bootstrap::{ClusterId, Decision, ServerId, ServerReport, Status},
+    node::Epoch,
+    servers::{Belonging, Identity},
+    snapshot::Snapshot,
+};
+
+const SERVER_SHAPE: &str = r#"send {"server_id":"…","has_state":false,"cluster_id":null}"#;
+
+fn index(snapshot: &Snapshot) -> u64 {
+    snapshot.founding.index
+}
+
+/// Returns the decision. The request is recorded as the server's own, unless it has `look=true` or cannot be the server's.
+pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    let query = Query::of(&uri, &["look", "server_id"])?;
+    let looks = boolean("look", query.one("look")?)?;
+    let server_id = query.one("server_id")?.map(server_id).transpose()?;
+    let snapshot = api.snapshot(&query, index).await?;
+    let looks = looks || server_id.is_none() && api.shared.last_report.is_from_launcher(&snapshot);
+    let decision = snapshot.founding.decision_for(server_id.as_ref());
+    let told = match (looks, &decision) {
+        // The response is sent only after it has been recorded on disk.
+        (false, Decision::Bootstrap(_)) => Some(api.handle.ask_decision(server_id.clone()).await?),
+        // Other founders must be able to see that the server waits. The response does not depend on that.
+        (false, Decision::Wait { .. }) => api.handle.ask_decision(server_id.clone()).await.ok(),
+        _ => None,
+    };
+    let latest = if told.is_some() { api.handle.snapshot() } else { Arc::clone(&snapshot) };
+    let outdated = told.filter(|told| *told != latest.founding.decision);
+    // Such a response keeps the former index, so that the next long poll returns immediately.
+    let index = index(if outdated.is_some() { &snapshot } else { &latest });
+    let body = match outdated {
+        Some(decision) => json(&bootstrap(&Status { decision, index, ..Status::clone(&latest.founding) })),
+        None => rendered_for(&api.shared.rendered, &latest, server_id.as_ref()),
+    };
+    Ok(Answer::new(&latest, index, body).to_client(&headers))
+}
+
+/// Handles the server's report and returns its decision.
+pub(super) async fn put(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    // Unlike the `GET` routes, this one has always ignored unknown query keys.
+    let mut pairs = form_urlencoded::parse(uri.query().unwrap_or("").as_bytes());
+    let launcher = pairs.find_map(|(key, value)| (key == "launcher").then_some(value));
+    let is_launcher = boolean("launcher", launcher.as_deref())?;
+    let request: shape::ServerRequest = read(&headers, body, SERVER_SHAPE).await?;
+    let named = request.cluster_id.as_deref().map(|id| parse("cluster_id", id)).transpose()?;
+    let report = ServerReport {
+        server_id: server_id(&request.server_id)?,
+        has_state: request.has_state,
+        cluster_id: named.or(request.group.and_then(|group| cluster_of(&api, group))),
+        once: request.once,
+        starts: request.starts.map(start).transpose()?,
+        unwritten: request.unwritten,
+    };
+    api.shared.last_report.set(&report, is_launcher);
+    let decision = if request.begun { api.handle.begin(report).await? } else { attest(&api, report).await? };
+    let founding = Status { decision, ..Status::clone(&api.handle.snapshot().founding) };
+    Ok(done(json(&bootstrap(&founding))))
+}
+
+/// Passes on a report that announces no start, and returns the decision for its server.
+async fn attest(api: &Api, report: ServerReport) -> Result<Decision, Problem> {
+    let id = report.server_id.clone();
+    let before = api.handle.snapshot();
+    let is_repeated = before.founding.server.as_ref().is_some_and(|last| last.report.server_id == id);
+    let was_told = is_repeated && matches!(before.founding.decision, Decision::Bootstrap(_));
+    let may_initialise = !report.once && !report.has_state;
+    api.handle.attest(report).await?;
+    let decision = api.handle.snapshot().founding.decision_for(Some(&id));
+    // The core records a `bootstrap` response to a heartbeat, but this decision may have been reached after it handled the report.
+    if may_initialise && !was_told && matches!(decision, Decision::Bootstrap(_)) {
+        return Ok(api.handle.ask_decision(Some(id)).await?);
+    }
+    Ok(decision)
+}
+
+/// The local server's last report in the API's schema.
+pub(super) fn attested(last: &LastReport, snapshot: &Snapshot) -> Option<shape::Server> {
+    let server = snapshot.founding.server.as_ref()?;
+    Some(shape::Server {
+        server_id: server.report.server_id.to_string(),
+        has_state: server.report.has_state,
+        cluster_id: server.report.cluster_id,
+        up: server.up.or(last.is_fresh_heartbeat(snapshot).then_some(true)),
+    })
+}
+
+fn boolean(key: &str, value: Option<&str>) -> Result<bool, Problem> {
+    match value {
+        None | Some("false") => Ok(false),
+        Some("true" | "") => Ok(true),
+        Some(other) => Err(Problem::bad_request(format!("`{key}={other}` is neither true nor false"))),
+    }
+}
+
+fn start(number: u64) -> Result<u64, Problem> {
+    let last = Epoch::LAST.0;
+    let too_large = || Problem::bad_request(format!("`starts`: {number} is too large: send at most {last}"));
+    if number <= last { Ok(number) } else { Err(too_large()) }
+}
+
+fn server_id(text: &str) -> Result<ServerId, Problem> {
+    text.to_owned().try_into().map_err(|error| wrong("server_id", &error))
+}
+
+/// The cluster of a server of this group, if the group proves it.
+fn cluster_of(api: &Api, group: String) -> Option<ClusterId> {
+    let driver = api.shared.driver.as_deref()?;
+    let identity = Identity { group, member: String::new() };
+    let snapshot = api.handle.snapshot();
+    Belonging::of(driver, &snapshot.about.cluster, &identity, snapshot.founding.cluster.as_ref()).proven()
+}
+
+/// The response body for the server with this id.
+fn rendered_for(cache: &Rendered, snapshot: &Arc<Snapshot>, asker: Option<&ServerId>) -> Bytes {
+    let decision = snapshot.founding.decision_for(asker);
+    if decision == snapshot.founding.decision {
+        return rendered(cache, snapshot);
+    }
+    json(&bootstrap(&Status { decision, ..Status::clone(&snapshot.founding) }))
+}
