@@ -50,6 +50,40 @@ fn exec_writes_the_file_of_a_template() {
     }
 }
 
+#[test]
+fn chronik_stays_on_its_default_data_directory() {
+    let agent = start_alone(&["--endpoint", "kafka=:9092,wal=:9291,raft=:5001"]);
+    let exec = |more: &[&str]| {
+        let mut command = program();
+        command.current_dir(&agent.dir.0).args([
+            "exec",
+            &agent.at(),
+            "--timeout=30s",
+            "--template=chronik",
+            "--output=out",
+        ]);
+        let ended = Ended::from(
+            command.args(more).args(["--", "sh", "-c", "grep ^data_dir out", "sh"]).output().unwrap(),
+        );
+        assert_eq!(ended.code, 0, "{ended:?}");
+        ended
+    };
+    assert_eq!(exec(&[]).out, "data_dir = \"./data\"\n");
+    agent.dir.file("data/log", "");
+    // In the first release, --attest did not move the data.
+    for dir in ["other", "."] {
+        let kept = exec(&["--attest", dir]);
+        assert!(
+            kept.out == "data_dir = \"./data\"\n" && kept.error.contains("pass --attest ./data"),
+            "{kept:?}"
+        );
+    }
+    let copy =
+        std::process::Command::new("cp").current_dir(&agent.dir.0).args(["-a", "data", "moved"]).status();
+    assert!(copy.unwrap().success());
+    assert_eq!(exec(&["--attest", "moved"]).out, "data_dir = \"moved\"\n");
+}
+
 /// As after a typing error in the server's command. One that has written and lost it is not told to begin again.
 #[test]
 fn a_server_that_failed_before_it_wrote_anything_is_started_again() {

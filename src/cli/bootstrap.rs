@@ -18,7 +18,8 @@ use super::{
 };
 use crate::{
     api::founding::{
-        Bootstrap, EstablishedRequest, ResetAnswer, ResetRequest, ResolveRequest, VoterRequest, VouchRequest,
+        Bootstrap, EstablishedRequest, Forgotten, ResetRequest, ResetResponse, ResolveRequest, VoterRequest,
+        VouchRequest,
     },
     bootstrap::ClusterId,
     node::NodeId,
@@ -222,10 +223,13 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
     if !is_agreed(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
-    let answer: ResetAnswer = client.post("/v1/bootstrap/reset", &request).await?;
+    let ResetResponse { forgotten, answer } = client.post("/v1/bootstrap/reset", &request).await?;
     match (answer.new_id, args.cluster) {
         (Some(id), _) => writeln!(output.out, "the agent starts over as node {id}")?,
         (None, Some(id)) => writeln!(output.out, "cluster {id} is over{}", reach(&client).await?)?,
+        (None, None) if forgotten == Some(Forgotten::Rival) => {
+            writeln!(output.out, "the other cluster is forgotten")?
+        }
         (None, None) => writeln!(output.out, "the agent starts over as a new node")?,
     }
     Ok(Outcome::Done)

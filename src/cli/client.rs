@@ -1,5 +1,7 @@
 //! A client of the API, over TCP or a unix socket: one connection a request.
 
+mod legacy;
+
 use std::{io, net::IpAddr, net::Ipv4Addr, net::Ipv6Addr, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
@@ -164,7 +166,9 @@ impl Client {
 
     /// Reads an answer to `path`.
     pub(super) fn read<T: DeserializeOwned>(&self, path: &str, answer: &Answer) -> Result<T, ClientError> {
-        serde_json::from_slice(&answer.body).map_err(|error| self.not_understood(path, error.to_string()))
+        serde_json::from_slice(&answer.body).or_else(|error| {
+            legacy::read(path, &answer.body).ok_or_else(|| self.not_understood(path, error.to_string()))
+        })
     }
 
     fn not_understood(&self, path: &str, error: String) -> ClientError {
@@ -172,7 +176,25 @@ impl Client {
         ClientError::NotUnderstood { at, path, error }
     }
 
+    /// Sends a request, and repeats it without the optional parts that an older agent rejects.
     async fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        wait: Duration,
+    ) -> Result<Answer, ClientError> {
+        let mut request = (path.to_owned(), body);
+        loop {
+            let (path, body) = &request;
+            let result = self.send(method.clone(), path, body.clone(), wait).await;
+            let Err(ClientError::Refused { status: 400, detail, .. }) = &result else { return result };
+            let Some(reduced) = legacy::reduce(path, body, detail) else { return result };
+            request = reduced;
+        }
+    }
+
+    async fn send(
         &self,
         method: Method,
         path: &str,

@@ -106,6 +106,18 @@ impl Configuration {
         &self.outputs
     }
 
+    /// True if a template for a known server is used.
+    pub(super) fn has_built_in_template(&self) -> bool {
+        self.templates.iter().any(|template| !matches!(template, Template::File(_)))
+    }
+
+    /// The output of the Chronik template, if it is used without `--set data_dir`.
+    pub(super) fn chronik_output_without_data_dir(&self) -> Option<&Path> {
+        let mut files = self.templates.iter().filter(|template| template.makes_file()).zip(&self.outputs);
+        let (_, output) = files.find(|(template, _)| **template == Template::Chronik)?;
+        self.set.iter().all(|(key, _)| key != "data_dir").then_some(output)
+    }
+
     /// The outputs and the merged copy of etcd's file: all that `exec` may write into the data directory `dir`.
     pub(super) fn written(&self, dir: &Path) -> Vec<PathBuf> {
         self.outputs.iter().cloned().chain([dir.join(etcd::MERGED)]).collect()

@@ -215,10 +215,7 @@ pub(super) fn above(path: &Path) -> &Path {
 /// If it cannot be read or written.
 fn look(dir: &Path, ours: &[PathBuf], name: &str) -> io::Result<Found> {
     make(dir)?;
-    let here = fs::canonicalize(dir)?;
-    let place = |path: &PathBuf| Some(fs::canonicalize(above(path)).ok()?.join(path.file_name()?));
-    let ours: Vec<PathBuf> = ours.iter().filter_map(place).collect();
-    let has_state = holds_data(&here, &ours)?;
+    let has_state = has_data(dir, ours)?;
     let file = dir.join(ID_FILE);
     let kept = match fs::read_to_string(&file) {
         Ok(kept) => kept.trim().to_owned(),
@@ -234,6 +231,13 @@ fn look(dir: &Path, ours: &[PathBuf], name: &str) -> io::Result<Found> {
     // Whole or not at all: half an id would be that of another server after the next start.
     durable::replace(&file, server_id.as_bytes(), ID_MODE)?;
     Ok(Found { server_id, has_state, group: None, starts, unwritten: false })
+}
+
+/// True if `dir` contains anything that `exec` did not write; `ours` are its output files.
+pub(super) fn has_data(dir: &Path, ours: &[PathBuf]) -> io::Result<bool> {
+    let place = |path: &PathBuf| Some(fs::canonicalize(above(path)).ok()?.join(path.file_name()?));
+    let ours: Vec<PathBuf> = ours.iter().filter_map(place).collect();
+    holds_data(&fs::canonicalize(dir)?, &ours)
 }
 
 /// True if there is anything but files at the places `ours`, and directories with nothing else in them.

@@ -1,5 +1,7 @@
 //! `exec`: waits for the decision, fills a command from it, and becomes that command.
 
+mod chronik_data;
+
 use std::{
     collections::BTreeMap,
     ffi::OsString,
@@ -39,6 +41,11 @@ const ATTEST_EVERY: Duration = Duration::from_secs(1);
 const HEARS_WITHIN: Duration = Duration::from_secs(5);
 const HEARS_EVERY: Duration = Duration::from_millis(500);
 
+/// A known server is never started without a check of its data.
+const NO_DATA_DIR: ExecError = ExecError::Usage(
+    "exec does not start this server without knowing its data directory: name it with --attest DIR",
+);
+
 /// The flags of `exec`.
 #[derive(Debug, Args)]
 pub struct ExecArgs {
@@ -69,20 +76,19 @@ pub struct ExecArgs {
 pub(super) async fn run(mut args: ExecArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     args.configuration.check()?;
     let decides = matches!(args.what, Condition::Bootstrap | Condition::Established);
-    let dir = match &args.attest {
+    let named = match &args.attest {
         Some(dir) => Some(dir.clone()),
         None => args.configuration.data_dir(&args.command)?,
     };
-    if decides && dir.is_none() {
-        return Err(ExecError::Usage(
-            "exec starts no server whose data directory it does not know: name it with --attest DIR",
-        )
-        .into());
+    let dir = if decides { chronik_data::choose(named, &args.configuration, output)? } else { named };
+    if decides && dir.is_none() && args.configuration.has_built_in_template() {
+        return Err(NO_DATA_DIR.into());
     }
     let client = args.at.client()?;
     let mut waiting = Waiting::new(args.timeout, output);
     let started = match &dir {
         Some(dir) => start_beside(&client, dir, &mut args, &mut waiting).await,
+        None if decides => start_unattested(&client, &args, &mut waiting).await,
         None => start_at_once(&client, &args, &mut waiting).await,
     };
     let mut command = match started {
@@ -111,6 +117,33 @@ async fn start_at_once(
         return Ok(Err(unmet));
     }
     let decision = waiting.insist(async || client.read_now(LOOK).await).await?;
+    Ok(Ok(prepare(client, &decision, None, args, waiting).await?))
+}
+
+/// Waits for the decision on behalf of a command without a known data directory, exactly as `wait` does.
+async fn start_unattested(
+    client: &Client,
+    args: &ExecArgs,
+    waiting: &mut Waiting<'_, '_>,
+) -> Result<Started, CliError> {
+    let info: api::Info = waiting.insist(async || client.read_now("/v1/info").await).await?;
+    if info.config.server.is_some() {
+        return Err(NO_DATA_DIR.into());
+    }
+    writeln!(
+        waiting.output.err,
+        "warning: no data directory is known, so a server that has lost its data may be initialised again; name it with --attest DIR"
+    )?;
+    let mut decision = Value::Null;
+    // An established cluster may still tell this server to wait.
+    let established = Some(args.what).filter(|what| *what == Condition::Established);
+    for condition in established.into_iter().chain([Condition::Bootstrap]) {
+        match condition.wait(client, &Asker::Server, waiting.left(), waiting).await? {
+            Waited::Met(answer) => decision = client.read(condition.path(), &answer)?,
+            Waited::TimedOut => return Ok(Err(waiting.time_out()?)),
+            Waited::Conflict(why) => return Ok(Err(conflict(&why, waiting)?)),
+        }
+    }
     Ok(Ok(prepare(client, &decision, None, args, waiting).await?))
 }
 
@@ -231,7 +264,7 @@ async fn report(
         starts: found.starts,
         unwritten: found.unwritten,
     };
-    Ok(waiting.insist(async || client.put("/v1/server", &request).await).await?)
+    Ok(waiting.insist(async || client.put("/v1/server?launcher=true", &request).await).await?)
 }
 
 /// Fills everything that the server is told from a decision; one that holds `data` keeps its files.
@@ -296,11 +329,13 @@ async fn follow_server(
 /// Says why nothing is started, if the condition will not be met in time.
 fn unmet(waited: &Waited, waiting: &mut Waiting<'_, '_>) -> Result<Option<Outcome>, CliError> {
     match waited {
-        Waited::Conflict(why) => {
-            writeln!(waiting.output.err, "conflict: {why}")?;
-            Ok(Some(Outcome::Failed))
-        }
+        Waited::Conflict(why) => Ok(Some(conflict(why, waiting)?)),
         Waited::TimedOut if waiting.is_over() => Ok(Some(waiting.time_out()?)),
         Waited::Met(_) | Waited::TimedOut => Ok(None),
     }
+}
+
+fn conflict(why: &str, waiting: &mut Waiting<'_, '_>) -> Result<Outcome, CliError> {
+    writeln!(waiting.output.err, "conflict: {why}")?;
+    Ok(Outcome::Failed)
 }

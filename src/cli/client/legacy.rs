@@ -1,0 +1,80 @@
+//! Compatibility with the API of the first release, which rejects unknown query keys and request fields and omits some response
+//! fields. A server's image carries its own copy of this program, so client and agent are often upgraded separately.
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
+
+/// Query keys of `GET /v1/bootstrap` that only control what is recorded. That release records nothing on a read.
+const OPTIONAL_KEYS: [&str; 2] = ["look", "server_id"];
+/// Fields of `PUT /v1/server` for checks that such an agent does not have. It records the server's id on every report.
+const OPTIONAL_FIELDS: [&str; 4] = ["begun", "group", "starts", "unwritten"];
+
+/// The request without the part that the agent has rejected with `detail`; `None` if removing it would change the meaning.
+pub(super) fn reduce(path: &str, body: &Bytes, detail: &str) -> Option<(String, Bytes)> {
+    let (route, query) = path.split_once('?').unwrap_or((path, ""));
+    let rejected = |prefix| Some(detail.split_once(prefix)?.1.split_once('`')?.0);
+    if rejected("unknown query key `")
+        .is_some_and(|key| route == "/v1/bootstrap" && OPTIONAL_KEYS.contains(&key))
+    {
+        let is_kept = |pair: &&str| pair.split('=').next().is_some_and(|key| !OPTIONAL_KEYS.contains(&key));
+        let kept: Vec<_> = query.split('&').filter(is_kept).collect();
+        let reduced = format!("{route}?{}", kept.join("&")).trim_end_matches('?').to_owned();
+        return (reduced != path).then(|| (reduced, body.clone()));
+    }
+    let field = rejected("unknown field `")?;
+    let mut fields: Map<String, Value> = serde_json::from_slice(body).ok()?;
+    let is_unset = fields.remove(field)? == false;
+    let is_optional = route == "/v1/server" && OPTIONAL_FIELDS.contains(&field);
+    (is_unset || is_optional).then(|| (path.to_owned(), Value::Object(fields).to_string().into()))
+}
+
+/// Reads a response after adding the required fields that the first release did not have.
+pub(super) fn read<T: DeserializeOwned>(path: &str, body: &[u8]) -> Option<T> {
+    let defaults = match path {
+        "/v1/info" => json!({
+            "config": {"replace_failed": "never", "reap_failed": "", "reap_left": "", "on": []},
+            "counters": {"withheld": 0},
+        }),
+        // An override took effect without the founders' consent.
+        "/v1/bootstrap/override" => json!({"complete": true, "missing": []}),
+        _ => return None,
+    };
+    let mut response = serde_json::from_slice(body).ok()?;
+    fill(&mut response, defaults);
+    serde_json::from_value(response).ok()
+}
+
+fn fill(value: &mut Value, defaults: Value) {
+    let (Value::Object(fields), Value::Object(defaults)) = (value, defaults) else { return };
+    for (name, default) in defaults {
+        match fields.get_mut(&name) {
+            Some(inner) => fill(inner, default),
+            None => _ = fields.insert(name, default),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_is_never_reduced_to_one_with_another_meaning() {
+        let reduced = |path: &str, body: &'static str, detail: &str| reduce(path, &body.into(), detail);
+        let adopt = "cannot read the body: unknown field `adopt`, expected one of `cluster_id`, `voters`";
+        let path = "/v1/bootstrap/established";
+        assert_eq!(reduced(path, r#"{"adopt":false}"#, adopt), Some((path.to_owned(), "{}".into())));
+        assert_eq!(reduced(path, r#"{"adopt":true}"#, adopt), None);
+        assert_eq!(reduced(path, "{}", adopt), None, "nothing is left to remove");
+        assert_eq!(
+            reduced("/v1/bootstrap/reset", r#"{"cluster_id":"c"}"#, "unknown field `cluster_id`"),
+            None
+        );
+        let look = "unknown query key `look`: known here: index, wait";
+        let poll = reduced("/v1/bootstrap?look=true&server_id=a&index=3", "", look);
+        assert_eq!(poll, Some(("/v1/bootstrap?index=3".to_owned(), Bytes::new())));
+        assert_eq!(reduced("/v1/bootstrap?index=3", "", look), None);
+        assert_eq!(reduced("/v1/members?tag=a", "", "unknown query key `tag`"), None);
+    }
+}

@@ -1,0 +1,49 @@
+//! The data directory of a Chronik server that relies on the template's own default, `./data`.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use crate::cli::{configuration::Configuration, data_dir, output::Output};
+
+const DEFAULT: &str = "./data";
+
+/// The directory to attest and to pass to the template, given the one that the command line names.
+///
+/// In the first release `--attest` did not change the template's default. A server that was set up that way keeps its data in
+/// `./data`, and must not be restarted on the attested directory, where it would find none.
+pub(super) fn choose(
+    named: Option<PathBuf>,
+    configuration: &Configuration,
+    output: &mut Output<'_>,
+) -> io::Result<Option<PathBuf>> {
+    let Some(file) = configuration.chronik_output_without_data_dir() else { return Ok(named) };
+    let Some(named) = named else { return Ok(Some(DEFAULT.into())) };
+    if !uses_default(file) || !keeps_default(&named, configuration.outputs()) {
+        return Ok(Some(named));
+    }
+    let (file, named) = (file.display(), named.display());
+    writeln!(
+        output.err,
+        "using the data in {DEFAULT}, which {file} names: pass --attest {DEFAULT}, or delete that file to use {named}"
+    )?;
+    Ok(Some(DEFAULT.into()))
+}
+
+/// True if the file from the previous start names the default directory.
+fn uses_default(file: &Path) -> bool {
+    let table = fs::read_to_string(file).ok().and_then(|text| text.parse::<toml::Table>().ok());
+    table.is_some_and(|table| table.get("data_dir").and_then(toml::Value::as_str) == Some(DEFAULT))
+}
+
+/// True if the default directory has data and `named` has none of its own. Data that was copied to `named` is used there.
+fn keeps_default(named: &Path, outputs: &[PathBuf]) -> bool {
+    let has_data = |dir: &Path| data_dir::has_data(dir, outputs).ok();
+    let Ok(default) = fs::canonicalize(DEFAULT) else { return false };
+    let is_unused = match fs::canonicalize(named) {
+        Ok(named) => named != default && (default.starts_with(&named) || has_data(&named) == Some(false)),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    };
+    is_unused && has_data(&default) == Some(true)
+}
