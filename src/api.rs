@@ -51,6 +51,36 @@ pub struct Members {
     pub members: Vec<Member>,
 }
 
+/// `GET /v1/members`.
+// `Members` and `Member` can be built by literal and cannot gain fields, so the agent sends these two supersets.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Members")]
+#[non_exhaustive]
+pub struct VersionedMembers {
+    /// The cluster.
+    pub cluster: ClusterName,
+    /// The id of the agent that answers.
+    #[serde(rename = "self")]
+    pub myself: NodeId,
+    /// Grows with every change.
+    pub index: u64,
+    /// By id.
+    pub members: Vec<VersionedMember>,
+}
+
+/// One member.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Member")]
+#[non_exhaustive]
+pub struct VersionedMember {
+    /// All other fields.
+    #[serde(flatten)]
+    pub member: Member,
+    /// The version of its agent; null if it reports none, as 0.1.0 does.
+    #[serde(default)]
+    pub version: Option<String>,
+}
+
 /// A member that the agent has forgotten: the data of a `gone` event of `GET /v1/events`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Gone {

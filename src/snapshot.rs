@@ -23,6 +23,9 @@ use crate::{
 pub use crate::compat::snapshot::*;
 pub use crate::{counters::Counters, wire::Secrecy};
 
+/// The agent version of each member that reports one. It is published beside [`Snapshot`], which cannot gain fields.
+pub(crate) type Versions = BTreeMap<NodeId, Arc<str>>;
+
 /// The state of the agent at one moment.
 #[derive(Debug)]
 pub struct Snapshot {

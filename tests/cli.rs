@@ -176,7 +176,7 @@ fn members_are_shown_as_lines_table_json_or_filled_in() {
     let members = |more: &[&str]| run(["members", &agent.at()].iter().chain(more));
     let Ended { code, out: lines, .. } = members(&["--tag", "zone=a"]);
     let cells: Vec<&str> = lines.trim_end().split('\t').collect();
-    assert_eq!((code, cells.len()), (0, 8), "{lines}");
+    assert_eq!((code, &cells[8..]), (0, &[env!("CARGO_PKG_VERSION")][..]), "{lines}");
     let shown = [cells[0], cells[2], cells[3], cells[5], cells[6]];
     assert_eq!(shown, ["box", "alive", "server", "raft=127.0.0.1:5001", "zone=a"]);
     let Ended { out: table, .. } = members(&["--format", "table"]);

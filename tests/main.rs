@@ -59,6 +59,7 @@ mod pages;
 mod parts;
 mod performance;
 mod polling;
+mod protocol;
 mod reaping;
 mod remedies;
 mod reports;

@@ -56,6 +56,10 @@ fn rows() -> Vec<(&'static str, Row)> {
             "so that its word on them does not count",
             Test("an_operators_word_on_the_voters_counts_against_all_that_was_reported_before"),
         ),
+        (
+            "if that peer is gone or unrelated",
+            Test("a_newer_seed_prevents_a_bootstrap_until_it_is_declared_gone"),
+        ),
         ("so that keeping it would leave none", words()),
         ("{0} does not count here", words()),
         (

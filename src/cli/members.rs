@@ -1,6 +1,6 @@
 //! `members`: the members, as a table, as lines, as JSON or filled into a template.
 
-use std::io;
+use std::{io, ops::Range};
 
 use clap::{
     Args, ValueEnum,
@@ -16,7 +16,7 @@ use super::{
     view::View,
 };
 use crate::{
-    api::{self, founding::ServerState},
+    api::{self, VersionedMember, founding::ServerState},
     choice::Choice,
     membership::{MemberStatus, Reach},
     node::Role,
@@ -72,7 +72,7 @@ pub(super) async fn run(args: MembersArgs, output: &mut Output<'_>) -> Result<Ou
     let path = with_query("/v1/members", statuses.chain(roles).chain(tags));
     let format = if args.format == Some(Shape::Json) { Format::Json } else { Format::Table };
     let show = |client: &Client, answer: &Answer, output: &mut Output<'_>| {
-        let members: api::Members = client.read(&path, answer)?;
+        let members: api::VersionedMembers = client.read(&path, answer)?;
         let members = &members.members;
         match args.format {
             Some(Shape::Template) => {
@@ -95,23 +95,25 @@ pub(super) async fn run(args: MembersArgs, output: &mut Output<'_>) -> Result<Ou
 }
 
 /// A table that fits 80 columns, with all columns where the terminal has room for them.
-fn narrow(members: &[api::Member], output: &mut Output<'_>) -> io::Result<()> {
+fn narrow(members: &[VersionedMember], output: &mut Output<'_>) -> io::Result<()> {
     if members.is_empty() {
         return writeln!(output.out, "No member matches.");
     }
-    writeln!(output.out, "{}\n", sentence::members(members))?;
+    let plain: Vec<_> = members.iter().map(|it| it.member.clone()).collect();
+    writeln!(output.out, "{}\n", sentence::members(&plain))?;
     let wide = wide(members);
     if output.terminal && table::natural_width(&wide) <= usize::from(table::width()) {
         return table::show(output, &wide);
     }
-    let rows: Vec<_> = wide.into_iter().map(|row| row.into_iter().take(COLUMNS).collect()).collect();
+    let mut rows = wide;
+    rows.iter_mut().for_each(|row| _ = row.drain(WIDE_ONLY));
     table::show(output, &rows)?;
     writeln!(output.out, "\n* this agent. Ids, endpoints and tags: --format wide")
 }
 
 /// Fills the template once a member. A name that a member does not have is an error, because an empty word in a script
 /// does harm.
-fn fill(template: &str, members: &[api::Member]) -> Result<Vec<String>, String> {
+fn fill(template: &str, members: &[VersionedMember]) -> Result<Vec<String>, String> {
     let mut environment = minijinja::Environment::new();
     environment.set_undefined_behavior(minijinja::UndefinedBehavior::Strict);
     let wrong = |error: minijinja::Error| format!("--template {template:?}: {error}");
@@ -119,17 +121,18 @@ fn fill(template: &str, members: &[api::Member]) -> Result<Vec<String>, String> 
     members.iter().map(|member| parsed.render(minijinja::value::Serde(member)).map_err(wrong)).collect()
 }
 
-/// Columns of a narrow terminal: the rest is for scripts and for programs.
-const COLUMNS: usize = 7;
+/// The columns that a narrow terminal omits: endpoints, tags and id.
+const WIDE_ONLY: Range<usize> = 7..10;
 
-fn wide(members: &[api::Member]) -> Vec<Vec<String>> {
-    let heading =
-        ["", "NAME", "ADDR", "STATUS", "FOR", "RTT", "ROLE", "ENDPOINTS", "TAGS", "ID"].map(str::to_owned);
-    let row = |member: &api::Member| {
-        let [name, addr, _, role, _, endpoints, tags, id] = row(member);
+fn wide(members: &[VersionedMember]) -> Vec<Vec<String>> {
+    let heading = ["", "NAME", "ADDR", "STATUS", "FOR", "RTT", "ROLE", "ENDPOINTS", "TAGS", "ID", "VERSION"]
+        .map(str::to_owned);
+    let row = |versioned: &VersionedMember| {
+        let [name, addr, _, role, _, endpoints, tags, id, version] = row(versioned);
+        let member = &versioned.member;
         let mark = if member.myself { "*" } else { "" }.to_owned();
         let rtt = member.rtt_s.map_or_else(|| "-".to_owned(), |rtt| format!("{:.1} ms", rtt * 1e3));
-        vec![mark, name, addr, status(member), age(member.since), rtt, role, endpoints, tags, id]
+        vec![mark, name, addr, status(member), age(member.since), rtt, role, endpoints, tags, id, version]
     };
     std::iter::once(heading.to_vec()).chain(members.iter().map(row)).collect()
 }
@@ -147,8 +150,8 @@ fn status(member: &api::Member) -> String {
     member.status.to_string() + &troubles.collect::<String>()
 }
 
-/// The cells for scripts.
-fn row(member: &api::Member) -> [String; 8] {
+/// The cells for scripts. New ones go last.
+fn row(VersionedMember { member, version }: &VersionedMember) -> [String; 9] {
     let endpoints = member.endpoints.iter().map(|(name, addr)| format!("{name}={addr}"));
     let tags = member.tags.iter().map(|(key, value)| format!("{key}={value}"));
     [
@@ -160,6 +163,7 @@ fn row(member: &api::Member) -> [String; 8] {
         list(endpoints),
         list(tags),
         member.id.to_string(),
+        version.clone().unwrap_or_else(|| "-".to_owned()),
     ]
 }
 

@@ -47,6 +47,7 @@ mod operator;
 mod outbox;
 mod pace;
 mod proposer;
+pub(crate) mod protocols;
 mod readiness;
 mod reading;
 mod reason;

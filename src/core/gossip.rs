@@ -18,6 +18,8 @@ mod fixture;
 mod frame;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
+#[cfg(test)]
+mod golden;
 mod horizon;
 mod joining;
 mod key_frames;
@@ -33,35 +35,22 @@ mod packet;
 mod partition;
 mod parts;
 mod peer;
+pub(crate) mod protocol;
 mod record;
 mod retry;
 mod roster;
 mod rumours;
 mod settings;
 mod state;
+mod streams;
 mod timing;
 
-use std::{collections::VecDeque, net::SocketAddr, sync::Arc, time::Instant};
-
-use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use std::{net::SocketAddr, sync::Arc, time::Instant};
 
 use self::{
-    action::{Action, Agenda, Purpose, Question},
-    clock::Clock,
-    comparing::Comparing,
-    coordinates::Coordinates,
-    detector::Detector,
-    engine::Engine,
+    action::{Action, Purpose, Question},
     facts::facts,
-    horizon::Horizon,
-    joining::Joining,
-    keyrings::Keyrings,
-    link::Link,
-    own::Own,
-    partition::Partition,
     parts::{Parts, Phase},
-    record::Reader,
-    roster::Roster,
     state::Request,
 };
 pub use self::{
@@ -76,10 +65,11 @@ pub use self::{
 };
 pub use crate::compat::gossip::{FoundingNews, Metadata, Stranger};
 use crate::{
+    bootstrap::protocols::Protocols,
     counters::Counters,
     membership::{Member, MemberStatus, Membership},
     node::NodeId,
-    wire::{Gate, KeyChange, KeyState, Keyring, Wire},
+    wire::{Gate, KeyChange, KeyState, Keyring},
 };
 
 /// The gossip machine.
@@ -115,32 +105,7 @@ impl Gossip {
     /// # Errors
     /// If the metadata is too large to travel.
     pub fn new(settings: Settings, now: Instant) -> Result<Self, MetadataTooLarge> {
-        let me = Peer::new(settings.key.id(), settings.addr, settings.epoch, 0);
-        let Settings {
-            cluster, timing, key, former, metadata, cached, encryption, read_record, seed, ..
-        } = settings;
-        let mut rng = StdRng::seed_from_u64(seed);
-        let engine_rng = StdRng::seed_from_u64(rng.random());
-        let own = Own::new(key, cluster.clone(), rng.random(), former);
-        let secret = StdRng::seed_from_u64(seed.rotate_left(1)).random();
-        let mut parts = Box::new(Parts {
-            engine: Engine::new(me, &timing, engine_rng, Reader::new(cluster.clone(), read_record)),
-            roster: Roster::new(me.id),
-            detector: Detector::default(),
-            partition: Partition::default(),
-            joining: Joining::new(me.addr(), cached),
-            comparing: Comparing::new(&timing),
-            link: Link::new(Wire::new(cluster, encryption), secret),
-            keyrings: Keyrings::default(),
-            clock: Clock::new(rng, now),
-            coordinates: Coordinates::new(StdRng::seed_from_u64(!seed)),
-            own,
-            horizon: Horizon::new(me.epoch(), now),
-            agenda: Agenda::default(),
-            timing,
-            phase: Phase::Running,
-            events: VecDeque::new(),
-        });
+        let (mut parts, metadata) = settings.assemble(now);
         parts.write_metadata(metadata)?;
         parts.pump(now);
         parts.settle(now);
@@ -308,6 +273,19 @@ impl Gossip {
         self.parts.joining.has_answered(addr)
     }
 
+    /// Dials the seeds in `due` that have not been dialled since the given time, and returns the results so far.
+    pub(crate) fn check_protocols(&mut self, due: &[(SocketAddr, Instant)], now: Instant) -> Protocols {
+        let mut out = Vec::new();
+        let protocols = self.parts.joining.check_protocols(due, self.parts.engine.is_alone(), &mut out);
+        self.carry_out(out, now);
+        protocols
+    }
+
+    /// True if the results of [`Self::check_protocols`] have changed since this was last called.
+    pub(crate) fn take_protocol_news(&mut self) -> bool {
+        self.parts.joining.take_protocol_news()
+    }
+
     /// True if `addr` is this node's.
     pub fn is_own(&self, addr: SocketAddr) -> bool {
         self.parts.joining.is_own(addr)
@@ -376,6 +354,11 @@ impl Gossip {
         self.parts.roster.record(&id).map(|record| record.metadata())
     }
 
+    /// The version of a node's agent; `None` if it reports none, as 0.1.0 does.
+    pub fn agent_version(&self, id: NodeId) -> Option<&Arc<str>> {
+        self.parts.roster.record(&id)?.agent_version()
+    }
+
     /// A member's entry; `None` for a stranger.
     pub fn member(&self, id: NodeId) -> Option<Member> {
         let mut member = self.parts.roster.describe(&id)?;
@@ -412,6 +395,8 @@ mod tests {
         challenge::Challenge,
         codec::SwimCodec,
         fixture::cluster,
+        horizon::Horizon,
+        own::Own,
         rumours::{Accusation, Evidence, Rumour},
         state::{MAX_MEMBERS, MAX_VERIFIED, Reply, SharedState},
         *,

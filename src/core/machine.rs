@@ -1,6 +1,8 @@
 //! The whole pure core of an agent: gossip and the founding decision, and the news that each has for the other. The running
 //! agent and the simulator drive this same machine.
 
+#[cfg(test)]
+mod checker;
 mod councils;
 mod readers;
 mod review;
@@ -92,6 +94,7 @@ impl Machine {
         let expect =
             founding.terms.as_ref().and_then(|terms| NonZeroU16::new(u16::try_from(terms.expect()).ok()?));
         let named = founding.terms.as_ref().and_then(bootstrap::Terms::named_digest);
+        let awaited = Awaited { patience: founding.timing.patience, ..Awaited::default() };
         let NodeRecord { epoch, founding: record } = record;
         let council = Council::new(StdRng::from_rng(&mut rng));
         let bootstrap = Bootstrap::new(founding, record, now, rng);
@@ -105,7 +108,7 @@ impl Machine {
             start: Start::saved(epoch),
             server: ServerBeside::default(),
             seeds: Seeds::new(),
-            awaited: Awaited::default(),
+            awaited,
             named,
             duplicate: None,
             expect,
@@ -299,15 +302,12 @@ impl Machine {
         while let Some((to, talk)) = self.council.poll_talk() {
             self.gossip.send_founding(to, talk, now);
         }
-        if self.lookout().has_met(&self.bootstrap, now) {
+        if self.gossip.take_protocol_news() || self.lookout().has_met(&self.bootstrap, now) {
             self.review.look_again();
         }
-        let index = self.membership.index;
-        let look = self.review.look(index, now);
+        let look = self.review.look(self.membership.index, now);
         if look == Look::Changed || look == Look::Aged && self.has_aged(now) {
-            let sightings = self.lookout().sightings(now);
-            self.bootstrap.handle_sightings(sightings, now);
-            self.review.mark_seen(index);
+            self.share_sightings(now);
         }
         // A pause is noticed by gossip alone.
         if self.gossip.is_stale(now) != self.quorum.stale {
@@ -337,9 +337,7 @@ impl Machine {
         }
         self.forgotten = forgotten;
         self.follow_gossip();
-        let sightings = self.lookout().sightings(now);
-        self.bootstrap.handle_sightings(sightings, now);
-        self.review.mark_seen(self.membership.index);
+        self.share_sightings(now);
     }
 
     fn lookout(&self) -> Lookout<'_> {

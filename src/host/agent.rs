@@ -215,6 +215,7 @@ impl Agent {
         let (core, snapshots) = Core::new(machine, state, inputs, Arc::new(about), reports, outputs, new_key);
         let mut handle = Handle::new(snapshots, commands);
         handle.server_health = core.server_health();
+        handle.versions = core.versions();
         Ok(Self {
             configuration,
             core: Box::new(core),

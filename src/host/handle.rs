@@ -16,7 +16,7 @@ use crate::{
     },
     node::{NodeId, PersonName},
     servers::{Seen, ServerHealth},
-    snapshot::Snapshot,
+    snapshot::{Snapshot, Versions},
     wire::{KeyChange, Keyring, MemberKeys},
 };
 
@@ -184,12 +184,14 @@ pub struct Handle {
     commands: mpsc::Sender<Command>,
     /// Written by the reporter before each [`Command::See`].
     pub(crate) server_health: watch::Sender<ServerHealth>,
+    /// Updated before each snapshot with other members.
+    pub(crate) versions: watch::Sender<Arc<Versions>>,
 }
 
 impl Handle {
     /// A handle on the agent that publishes these snapshots and takes these commands.
     pub fn new(snapshots: watch::Receiver<Arc<Snapshot>>, commands: mpsc::Sender<Command>) -> Self {
-        Self { snapshots, commands, server_health: watch::Sender::default() }
+        Self { snapshots, commands, server_health: Default::default(), versions: Default::default() }
     }
 
     /// The latest snapshot.

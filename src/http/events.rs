@@ -15,9 +15,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{
-    founding, json::json, members, problem::Problem, query::Query, quorum, rendered::Rendered, state::Api,
-};
+use super::{founding, json::json, members, problem::Problem, query::Query, quorum, state::Api};
 use crate::{
     api::Gone,
     membership::{Member, Membership},
@@ -67,7 +65,7 @@ impl Listener {
                 changed = self.api.handle.wait_for(|next| told.lacks(next)) => changed.ok()?,
                 () = self.api.shared.stopping.wait() => return None,
             };
-            self.pending = self.told.news(&self.api.shared.rendered, &snapshot);
+            self.pending = self.told.news(&self.api, &snapshot);
         }
     }
 }
@@ -114,12 +112,12 @@ impl Told {
     }
 
     /// The events that bring a client from the state it was told to this one.
-    fn news(&mut self, cache: &Rendered, now: &Arc<Snapshot>) -> VecDeque<Event> {
-        let mut events = VecDeque::new();
+    fn news(&mut self, api: &Api, now: &Arc<Snapshot>) -> VecDeque<Event> {
+        let (cache, mut events) = (&api.shared.rendered, VecDeque::new());
         if self.membership() != Some(now.membership.index) {
             let before = self.members.replace(now.membership.clone());
-            let all = || vec![event("members", &members::rendered(cache, now))];
-            let mut told = before.map_or_else(all, |before| changes(&before, now));
+            let all = || vec![event("members", &members::rendered(api, now))];
+            let mut told = before.map_or_else(all, |before| changes(api, &before, now));
             // Only the last carries the id: a client that is cut off before it is told everything again.
             if let Some(last) = told.pop() {
                 told.push(last.id(self.id(now)));
@@ -137,11 +135,12 @@ impl Told {
 }
 
 /// One event for each member that differs from before, and for each that is forgotten.
-fn changes(before: &Membership, now: &Snapshot) -> Vec<Event> {
+fn changes(api: &Api, before: &Membership, now: &Snapshot) -> Vec<Event> {
     let is_other = |member: &&Member| {
         before.members.get(&member.id).is_none_or(|before| !shows_the_same(before, member))
     };
-    let changed = members::each(now, now.membership.members.values().filter(is_other));
+    let versions = members::versions(api);
+    let changed = members::each(now, &versions, now.membership.members.values().filter(is_other));
     let gone = before.members.values().filter(|member| !now.membership.members.contains_key(&member.id));
     let gone = gone.map(|member| Gone { id: member.id, name: member.name.clone() });
     let changed = changed.map(|member| event("member", &json(&member)));
@@ -212,7 +211,7 @@ mod tests {
         let mut body = listen(&api, None).await;
         let state = hear(&mut body, 3).await;
         assert_eq!(names(&state), [["members", "5-7-0-0"], ["quorum", "5-7-0-0"], ["bootstrap", "5-7-0-1"]]);
-        assert_eq!(state[0][2].as_bytes(), members::rendered(cache, &same).trim_ascii_end());
+        assert_eq!(state[0][2].as_bytes(), members::rendered(&api, &same).trim_ascii_end());
         assert_eq!(state[1][2].as_bytes(), quorum::rendered(cache, &same).trim_ascii_end());
         assert_eq!(state[2][2].as_bytes(), founding::rendered(cache, &same).trim_ascii_end());
         snapshots.send_replace(later(&api.handle.snapshot()));

@@ -14,14 +14,13 @@ use super::{
     json::json,
     problem::Problem,
     query::Query,
-    rendered::Rendered,
     state::Api,
 };
 use crate::{
     api::{self, founding::ServerState},
     membership::{Coordinate, Member, MemberStatus},
     node::{Role, TagKey},
-    snapshot::Snapshot,
+    snapshot::{Snapshot, Versions},
 };
 
 pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
@@ -30,26 +29,35 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
     let index = |snapshot: &Snapshot| snapshot.membership.index;
     let snapshot = api.snapshot(&query, index).await?;
     let body = if filter.is_empty() {
-        rendered(&api.shared.rendered, &snapshot)
+        rendered(&api, &snapshot)
     } else {
-        json(&members(&snapshot, &filter))
+        json(&members(&snapshot, &versions(&api), &filter))
     };
     Ok(Answer::new(&snapshot, index(&snapshot), body).to_client(&headers))
 }
 
 /// The whole answer, rendered at most once a snapshot.
-pub(super) fn rendered(cache: &Rendered, snapshot: &Arc<Snapshot>) -> Bytes {
-    let render = || json(&members(snapshot, &Filter::default()));
-    cache.of(snapshot).members.get_or_init(render).clone()
+pub(super) fn rendered(api: &Api, snapshot: &Arc<Snapshot>) -> Bytes {
+    let render = || json(&members(snapshot, &versions(api), &Filter::default()));
+    api.shared.rendered.of(snapshot).members.get_or_init(render).clone()
+}
+
+/// The members' agent versions, which are at least as recent as any snapshot.
+pub(super) fn versions(api: &Api) -> Arc<Versions> {
+    api.handle.versions.borrow().clone()
 }
 
 /// The given members of a snapshot, each in the API's shape.
 pub(super) fn each<'a>(
     snapshot: &'a Snapshot,
+    versions: &'a Versions,
     members: impl Iterator<Item = &'a Member> + 'a,
-) -> impl Iterator<Item = api::Member> + 'a {
+) -> impl Iterator<Item = api::VersionedMember> + 'a {
     let sources = sources(snapshot);
-    members.map(move |member| shape(snapshot, member, &sources))
+    members.map(move |member| api::VersionedMember {
+        member: shape(snapshot, member, &sources),
+        version: versions.get(&member.id).map(ToString::to_string),
+    })
 }
 
 /// The client's conditions on a member; all of them must hold.
@@ -104,13 +112,13 @@ fn sources(snapshot: &Snapshot) -> BTreeMap<SocketAddr, &'static str> {
     providers.flat_map(|provider| provider.addrs.iter().map(|addr| (*addr, provider.provider))).collect()
 }
 
-fn members(snapshot: &Snapshot, filter: &Filter) -> api::Members {
+fn members(snapshot: &Snapshot, versions: &Versions, filter: &Filter) -> api::VersionedMembers {
     let shown = snapshot.membership.members.values().filter(|member| filter.shows(member));
-    api::Members {
+    api::VersionedMembers {
         cluster: snapshot.about.cluster.clone(),
         myself: snapshot.about.id,
         index: snapshot.membership.index,
-        members: each(snapshot, shown).collect(),
+        members: each(snapshot, versions, shown).collect(),
     }
 }
 
@@ -155,23 +163,26 @@ mod tests {
 
     #[test]
     fn a_member_is_told_whole() {
-        let shown = serde_json::to_value(members(&sample::snapshot(7), &Filter::default())).unwrap();
+        let versions = [(sample::id(1), "1.2.3".into())].into();
+        let shown =
+            serde_json::to_value(members(&sample::snapshot(7), &versions, &Filter::default())).unwrap();
         let expected = serde_json::json!({
             "cluster": "chronik", "self": sample::id(1), "index": 7,
             "members": [
                 {"id": sample::id(1), "name": "node-1", "addr": "10.0.0.1:7946", "status": "alive", "role": "server",
                  "self": true, "tags": {"zone": "a"}, "endpoints": {"raft": "10.0.0.1:5001"}, "epoch": 5,
                  "server": null, "since": "2026-11-22T18:00:00.000Z", "last_heard_s": 0.0,
-                 "degraded": false, "rtt_s": null, "reach": null, "coordinate": null, "source": "self"},
+                 "degraded": false, "rtt_s": null, "reach": null, "coordinate": null, "source": "self", "version": "1.2.3"},
                 {"id": sample::id(2), "name": "node-2", "addr": "10.0.0.2:7946", "status": "failed",
                  "role": "observer", "self": false, "tags": {}, "endpoints": {}, "epoch": 5,
                  "server": null, "since": "2026-11-22T18:00:01.500Z", "last_heard_s": 0.25,
                  "degraded": false, "rtt_s": 0.001, "reach": "datagram",
-                 "coordinate": {"position_s": [0.003, -0.004, 0.0], "height_s": 0.001, "error": 0.2}, "source": "dns"},
+                 "coordinate": {"position_s": [0.003, -0.004, 0.0], "height_s": 0.001, "error": 0.2}, "source": "dns",
+                 "version": null},
                 {"id": sample::id(3), "name": "node-3", "addr": "10.0.0.3:7946", "status": "suspect",
                  "role": "server", "self": false, "tags": {"zone": "b"}, "endpoints": {}, "epoch": 5,
                  "server": null, "since": "2026-11-22T17:59:59.000Z", "last_heard_s": null,
-                 "degraded": false, "rtt_s": null, "reach": null, "coordinate": null, "source": "gossip"},
+                 "degraded": false, "rtt_s": null, "reach": null, "coordinate": null, "source": "gossip", "version": null},
             ],
         });
         assert_eq!(shown, expected);
@@ -189,8 +200,8 @@ mod tests {
         ] {
             let query =
                 Query::of(&format!("/?{query}").parse().unwrap(), &["status", "role", "tag"]).unwrap();
-            let shown = members(&snapshot, &Filter::of(&query).unwrap());
-            let names: Vec<&str> = shown.members.iter().map(|member| member.name.as_str()).collect();
+            let shown = members(&snapshot, &Versions::new(), &Filter::of(&query).unwrap());
+            let names: Vec<&str> = shown.members.iter().map(|it| it.member.name.as_str()).collect();
             assert_eq!(names, expected);
         }
     }

@@ -46,7 +46,7 @@ fn delete<T: 'static>(path: &'static str, meaning: &'static str, handler: impl H
 fn members() -> Vec<Route> {
     vec![
         get("/v1/members", "the members: status, address, role, tags, endpoints, round trip", members::get)
-            .answers::<api::Members>()
+            .answers::<api::VersionedMembers>()
             .asks(&["status", "role", "tag"])
             .polls(),
         delete(

@@ -20,6 +20,7 @@ use super::{
     operator::{self, DataLoss, OverrideRefused},
     pace::TOLD_AT_ONCE,
     proposer::Proposer,
+    protocols::Protocols,
     readiness::Readiness,
     reason::Reason,
     report::{GroupReport, ListIndex},
@@ -31,6 +32,11 @@ use super::{
 use crate::node::NodeId;
 
 impl Bootstrap {
+    /// Stores the results of the protocol checks. They take effect with the next input.
+    pub(crate) fn set_protocols(&mut self, protocols: Protocols) {
+        self.situation.set_protocols(protocols);
+    }
+
     /// Proposes to found with exactly these servers, under a new cluster id that names all that is known here. It takes effect once
     /// each of them has accepted it, at these and where the server is blank and was told nothing; elsewhere it is a rival.
     ///

@@ -51,6 +51,9 @@ impl Readiness {
         if let Some(cluster_id) = alive.clone().filter_map(|node| node.cluster_id).find(is_news) {
             reasons.push(Reason::Learning { cluster_id });
         }
+        let incompatible = situation.protocols().reason(situation.counted());
+        let is_blocked = incompatible.is_some();
+        reasons.extend(incompatible);
         if config.role == Role::Observer {
             reasons.push(Reason::Observer);
         } else if let Admission::Only(cluster_id) = config.admission {
@@ -60,13 +63,16 @@ impl Readiness {
         } else if let Some(terms) = &config.terms {
             eligible = eligible_servers(situation, terms, record.node_id());
             weigh_servers(situation, agreement, terms, eligible.len(), &mut reasons);
-            weigh_count(situation, agreement, terms, now, &mut reasons);
-            wake = weigh_seeds(situation, now, &mut reasons);
+            // These reasons would describe an incompatible peer as silent.
+            if !is_blocked {
+                weigh_count(situation, agreement, terms, now, &mut reasons);
+                wake = weigh_seeds(situation, now, &mut reasons);
+            }
         } else {
             reasons.push(Reason::ExpectNotSet);
         }
         let needs_others = config.terms.as_ref().is_none_or(|terms| terms.expect() > 1);
-        if alive.count() == 0 && needs_others {
+        if alive.count() == 0 && needs_others && !is_blocked {
             reasons.push(if sightings.seeds == 0 { Reason::NoSeeds } else { Reason::Alone });
         }
         Self { reasons, eligible, wake }
@@ -173,7 +179,10 @@ fn weigh_seeds(situation: &Situation, now: Instant, reasons: &mut Vec<Reason>) -
         .map(|(addr, listed)| (addr, listed.since))
         .collect();
     let strict = config.seed_gate == SeedGate::Strict;
-    let holds = unanswered.iter().filter(|(_, since)| strict || now < *since + patience);
+    let unchecked = &situation.protocols().unchecked;
+    let holds = unanswered
+        .iter()
+        .filter(|(addr, since)| strict || now < *since + patience || unchecked.contains(addr));
     let addrs: Vec<_> = holds.map(|(addr, _)| silent(situation, **addr, now)).collect();
     if strict && situation.sightings().unheard_providers {
         reasons.push(Reason::UnheardProviders);

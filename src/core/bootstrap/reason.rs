@@ -328,7 +328,8 @@ reasons! {
         "there are {voters} voters, and {most} are kept",
         "nothing to do; a greater --voters keeps more, and one that is gone is replaced";
 
-    /// Other agents have not cleared the server to start: the leader's agent has not admitted it, or the rollback guard holds it.
+    /// Other agents have not cleared the server to start: the leader's agent has not admitted it, the rollback guard holds it, or a
+    /// peer speaks an incompatible protocol.
     NotAdmitted {
         /// The reason.
         why: String,

@@ -9,7 +9,9 @@ use std::{
 
 use super::{
     counted::Counted,
+    forgetting::Forgotten,
     founding::{ClusterId, Founder},
+    word::Spoken,
 };
 use crate::node::{NodeId, Role};
 
@@ -28,6 +30,34 @@ pub struct Sightings {
     pub unheard_providers: bool,
     /// Address of another agent that uses this node's id.
     pub duplicate: Option<SocketAddr>,
+}
+
+impl Sightings {
+    /// Adds to `counted` the forgotten nodes that still count, and removes those that are declared gone or whose votes are settled.
+    pub(super) fn discount(
+        &self,
+        counted: &mut Counted,
+        me: NodeId,
+        spoken: &Spoken,
+        settled: &BTreeSet<NodeId>,
+        forgotten: &BTreeMap<NodeId, Forgotten>,
+    ) {
+        let Counted { ids, silent } = counted;
+        for Forgotten { id, last, .. } in forgotten.values().filter(|forgotten| forgotten.counts) {
+            let is_member = self.nodes.contains_key(id);
+            // Another node at its address came after it: see `Sightings::counted`.
+            let addr = last.map(|last| last.addr).filter(|addr| !ids.values().any(|other| other == addr));
+            if let Some(addr) = addr.filter(|_| !is_member && *id != me) {
+                ids.insert(*id, addr);
+            }
+        }
+        let answers = |id: &NodeId| self.nodes.get(id).is_some_and(Sighting::is_alive);
+        ids.retain(|id, addr| {
+            let is_gone = (spoken.gone.contains(id) || spoken.gone_addrs.contains(addr)) && !answers(id);
+            *id == me || !(is_gone || settled.contains(id))
+        });
+        silent.retain(|addr| !spoken.gone_addrs.contains(addr));
+    }
 }
 
 /// An address that providers list.

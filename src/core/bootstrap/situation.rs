@@ -16,6 +16,7 @@ use super::{
     message::Refusal,
     notes::Notes,
     operator::ServerSeen,
+    protocols::Protocols,
     reason::Reason,
     server::{EstablishedReport, ServerReport},
     sightings::{Attestation, Sighting, Sightings},
@@ -29,6 +30,7 @@ pub(super) struct Situation {
     config: Config,
     founder: Founder,
     sightings: Sightings,
+    protocols: Protocols,
     /// The servers that may have a vote, this one included if it may.
     counted: Counted,
     server: Option<ServerReport>,
@@ -69,6 +71,7 @@ impl Situation {
             config,
             founder,
             sightings: Sightings::default(),
+            protocols: Protocols::default(),
             counted: Counted::default(),
             server: None,
             begins: false,
@@ -102,6 +105,14 @@ impl Situation {
         &self.sightings
     }
 
+    pub(super) fn protocols(&self) -> &Protocols {
+        &self.protocols
+    }
+
+    pub(super) fn set_protocols(&mut self, protocols: Protocols) {
+        self.protocols = protocols;
+    }
+
     /// Takes `sightings` as what is known now; this node is no other node.
     pub(super) fn set_sightings(&mut self, sightings: Sightings) {
         self.sightings = sightings;
@@ -117,22 +128,7 @@ impl Situation {
         settled: &BTreeSet<NodeId>,
         forgotten: &BTreeMap<NodeId, Forgotten>,
     ) {
-        let me = self.founder.id;
-        let Counted { ids, silent } = &mut self.counted;
-        for Forgotten { id, last, .. } in forgotten.values().filter(|forgotten| forgotten.counts) {
-            let is_member = self.sightings.nodes.contains_key(id);
-            // Another node at its address came after it: see `Sightings::counted`.
-            let addr = last.map(|last| last.addr).filter(|addr| !ids.values().any(|other| other == addr));
-            if let Some(addr) = addr.filter(|_| !is_member && *id != me) {
-                ids.insert(*id, addr);
-            }
-        }
-        let answers = |id: &NodeId| self.sightings.nodes.get(id).is_some_and(Sighting::is_alive);
-        ids.retain(|id, addr| {
-            let is_gone = (spoken.gone.contains(id) || spoken.gone_addrs.contains(addr)) && !answers(id);
-            *id == me || !(is_gone || settled.contains(id))
-        });
-        silent.retain(|addr| !spoken.gone_addrs.contains(addr));
+        self.sightings.discount(&mut self.counted, self.founder.id, spoken, settled, forgotten);
     }
 
     /// True if this node is alive, or is said to be. One at whose address a younger one lives is gone, even if nobody has noticed
@@ -332,6 +328,8 @@ impl Situation {
             Some(Refusal::ServerHoldsData)
         } else if self.too_many_servers().is_some() {
             Some(Refusal::TooManyServers)
+        } else if self.protocols.forbid_voting(&self.counted) {
+            Some(Refusal::NotTakingPart)
         } else {
             None
         }

@@ -18,7 +18,7 @@ use super::{
     frame,
     joining::DialEnd,
     keyrings, leaving,
-    link::{Asked, Datagram},
+    link::Datagram,
     lives::Told,
     output::{Event, ExchangeId, NoAnswer},
     packet::{self, Packet},
@@ -27,6 +27,7 @@ use super::{
     roster::Life,
     rumours::{Evidence, Rumour},
     state::{self, Enclosed, EntryHash, Reply, Request, SILENT, SharedState},
+    streams::{Asked, GIVEN_UP},
 };
 use crate::{
     node::NodeId,
@@ -35,8 +36,6 @@ use crate::{
 
 /// Upper bound on a message about the founding. The words of operators are the most of the longest: 1,024 of 250 bytes each.
 const MAX_FOUNDING: usize = 1 << 20;
-/// Reason for which a stream was never opened.
-const GIVEN_UP: &str = "not dialled: too many addresses were asked for at once; ask again for fewer";
 
 impl Gossip {
     /// Takes in one datagram.
@@ -156,6 +155,10 @@ impl Gossip {
         let (request, origin) = match self.parts.link.open_request(from, frame, now) {
             Asked::Request(request, origin) => (request, origin),
             Asked::Answered(answer) => return answer,
+            Asked::Incompatible(addr, mismatch) => {
+                self.parts.joining.note_protocol(addr, Some(mismatch), now);
+                return None;
+            }
         };
         let reply = if matches!(request, Some(Request::Challenge(_))) || self.parts.phase == Phase::Running {
             self.answer(from, request, origin, now)
@@ -245,9 +248,11 @@ impl Gossip {
     /// Takes in the answer to a dial, or the reason for which there is none.
     pub fn handle_reply(&mut self, exchange: ExchangeId, reply: Result<&mut [u8], NoAnswer>, now: Instant) {
         let Some(ended) = self.parts.link.end(exchange, reply, now) else { return };
-        let (to, purpose) = (ended.to, ended.purpose);
-        let mut out = Vec::new();
+        let (to, purpose, mut out) = (ended.to, ended.purpose, Vec::new());
         self.parts.joining.note_cluster(to, ended.is_other_cluster, self.parts.clock.rng(), &mut out);
+        if ended.was_dialled() {
+            self.parts.joining.note_protocol(to, ended.mismatch, now);
+        }
         if let Purpose::Keys(question, member) = purpose {
             let answer = keyrings::read_answer(member, to, ended.answer);
             let (own, me) = (self.parts.link.keyring(), self.parts.engine.me());
@@ -258,9 +263,7 @@ impl Gossip {
             return self.parts.take_proof(to, ended.answer.ok().as_ref(), now);
         }
         let outcome = ended.answer.and_then(|opened| self.take_reply(to, &opened, now));
-        if let Err(error) = &outcome {
-            tracing::debug!(%to, %error, ?purpose, "no contact");
-        }
+        let outcome = outcome.inspect_err(|error| tracing::debug!(%to, %error, ?purpose, "no contact"));
         let facts = facts!(self.parts, now);
         match purpose {
             Purpose::Round => {

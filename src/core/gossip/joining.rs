@@ -3,6 +3,7 @@
 
 #[cfg(test)]
 mod checker;
+mod findings;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,6 +17,7 @@ use rand::{
     seq::{IteratorRandom as _, SliceRandom as _},
 };
 
+use self::findings::Findings;
 use super::{
     action::{Action, Purpose, Question},
     clock::{Tick, Wait},
@@ -23,6 +25,7 @@ use super::{
     output::{Event, JoinId},
     timing::Timing,
 };
+use crate::bootstrap::protocols::{Mismatch, Protocols};
 
 /// Number of seeds that a node wants to reach when it joins; one more costs a stream, one less a single point of failure.
 const WANTED: usize = 3;
@@ -53,6 +56,7 @@ pub(super) struct Joining {
     answered: BTreeSet<SocketAddr>,
     /// Seeds whose latest response named another cluster.
     other_cluster: BTreeSet<SocketAddr>,
+    findings: Findings,
     round: Option<Round>,
     /// Number of dials of rounds under way, also of those before this one.
     outstanding: usize,
@@ -94,6 +98,7 @@ impl Joining {
             own: [own].into(),
             answered: BTreeSet::new(),
             other_cluster: BTreeSet::new(),
+            findings: Findings::default(),
             round: None,
             outstanding: 0,
             planned: 1,
@@ -108,6 +113,7 @@ impl Joining {
         let seeds: BTreeSet<_> = seeds.into_iter().collect();
         let any_new = seeds.difference(&self.seeds).any(|addr| !self.own.contains(addr));
         self.other_cluster.retain(|addr| seeds.contains(addr));
+        self.seeds.difference(&seeds).for_each(|addr| self.findings.forget_seed(*addr));
         self.seeds = seeds;
         any_new
     }
@@ -174,6 +180,7 @@ impl Joining {
     /// Takes note that `addr` is this node, so that it is never dialled again.
     pub(super) fn mark_own(&mut self, addr: SocketAddr) {
         self.own.insert(addr);
+        self.findings.clear(addr);
     }
 
     /// True if `addr` is this node's.
@@ -190,6 +197,7 @@ impl Joining {
             self.answered.retain(|addr| self.seeds.contains(addr));
         }
         self.answered.insert(addr);
+        self.findings.clear(addr);
     }
 
     /// Records whether the latest dial of `addr` reached another cluster. Any other outcome withdraws that finding, because the
@@ -203,11 +211,43 @@ impl Joining {
     ) {
         if !is_other {
             self.other_cluster.remove(&addr);
-        } else if self.seeds.contains(&addr) && self.other_cluster.insert(addr) {
+            return;
+        }
+        self.findings.clear(addr);
+        if self.seeds.contains(&addr) && self.other_cluster.insert(addr) {
             // That cluster probably has more seeds in the list, and each delays the bootstrap until it has been dialled.
             let unanswered = self.seeds.iter().copied().filter(|seed| !self.has_answered(*seed));
             out.extend(unanswered.sample(rng, WANTED).into_iter().map(Action::exchange));
         }
+    }
+
+    /// Records that a dial of `addr` has ended, or that an incompatible agent has called from there.
+    pub(super) fn note_protocol(&mut self, addr: SocketAddr, mismatch: Option<Mismatch>, now: Instant) {
+        let is_seed = self.seeds.contains(&addr);
+        if is_seed {
+            self.findings.note_dialled(addr, now);
+        }
+        if let Some(mismatch) = mismatch.filter(|_| !self.own.contains(&addr)) {
+            self.findings.note_mismatch(addr, mismatch, is_seed, now);
+        }
+    }
+
+    /// Dials the seeds whose check is due. While this node is alone, its round makes the first dial of each.
+    pub(super) fn check_protocols(
+        &mut self,
+        due: &[(SocketAddr, Instant)],
+        is_alone: bool,
+        out: &mut Vec<Action>,
+    ) -> Protocols {
+        let unchecked = self.findings.await_dials(due);
+        let to_dial = unchecked.iter().filter(|seed| !is_alone || self.findings.was_dialled(**seed));
+        out.extend(to_dial.copied().map(Action::exchange));
+        Protocols { incompatible: self.findings.incompatible().collect(), unchecked }
+    }
+
+    /// True if the results of the checks have changed since this was last called.
+    pub(super) fn take_protocol_news(&mut self) -> bool {
+        self.findings.take_changed()
     }
 
     /// True if an agent of this cluster or another has answered at `addr`.
@@ -311,6 +351,7 @@ impl Joining {
     /// door to another half of the cluster.
     pub(super) fn heal(&mut self, facts: &Facts<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
         self.forget_asked(facts.now);
+        self.findings.expire(&self.seeds, facts);
         let active = facts.engine.members().map(|peer| peer.addr());
         let failed = facts.roster.failed(facts.me().id).map(|peer| peer.addr());
         if let Some(to) = self.choose_missing(active, failed, rng) {
@@ -334,6 +375,9 @@ impl Joining {
             missing.remove(&addr);
         }
         missing.extend(failed);
+        missing.extend(
+            self.findings.incompatible().map(|(addr, _)| addr).filter(|addr| self.cached.contains(addr)),
+        );
         missing.retain(|addr| !self.own.contains(addr));
         // The addresses are few enough to pick by walking.
         let nth = rng.random_range(0..missing.len().max(count).max(1));

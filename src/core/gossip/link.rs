@@ -15,10 +15,13 @@ use super::{
     echoes::Echoes,
     frame,
     output::{Dial, ExchangeId, NoAnswer, Transmit},
+    protocol,
     retry::{Again, Unanswered},
-    state::{Reply, Request},
+    state::Reply,
+    streams::{Asked, Ended},
 };
 use crate::{
+    bootstrap::protocols::Mismatch,
     counters::Counters,
     wire::{
         Admitted, Freshness, Keyring, Kind, MAX_DATAGRAM, Opened, Origin, PacketId, Stranger, Wire, WireError,
@@ -29,8 +32,7 @@ use crate::{
 const TOLD_EVERY: Duration = Duration::from_secs(60);
 /// Error of a reply that comes without an answer from an agent, if there are keys.
 const WRONG_KEY: &str = "wrong key, or no chronik-agent there: it closed the connection without an answer, as an agent \
-                         does that has no key in common with this one, or an older one; compare `chronik-agent info` on \
-                         both";
+                         does that has no key in common with this one; compare `chronik-agent info` on both";
 
 /// The link to the network.
 #[derive(Debug)]
@@ -61,7 +63,7 @@ struct Exchange {
     purpose: Purpose,
     /// Stamp of the request, to which the answer is bound if there are keys.
     stamp: Option<PacketId>,
-    /// Request to send once more, if there are keys.
+    /// The attempts that follow if this one is not answered.
     again: Option<Again>,
     /// Request to send, until the stream is opened.
     content: Option<Content>,
@@ -92,28 +94,6 @@ struct Answering {
 pub(super) struct Datagram<'a> {
     pub(super) opened: Opened<'a>,
     pub(super) freshness: Freshness,
-}
-
-/// A request that opens.
-#[derive(Debug)]
-pub(super) enum Asked {
-    /// It asks this; the answer is sealed for its origin.
-    Request(Option<Request>, Option<Origin>),
-    /// It is answered with this frame, or not at all.
-    Answered(Option<Bytes>),
-}
-
-/// End of a stream.
-#[derive(Debug)]
-pub(super) struct Ended<'a> {
-    pub(super) to: SocketAddr,
-    pub(super) purpose: Purpose,
-    /// Answer of the other, or the reason for which there is none.
-    pub(super) answer: Result<Opened<'a>, String>,
-    /// Failure of the stream itself, which tells of the other's host.
-    pub(super) failure: Option<NoAnswer>,
-    /// True if the peer answered with another cluster's name. With encryption, that answer is authenticated.
-    pub(super) is_other_cluster: bool,
 }
 
 impl Link {
@@ -184,6 +164,9 @@ impl Link {
             }
             Err(error) => {
                 self.refuse(from, &error, now);
+                if self.is_later_envelope(&error) {
+                    return self.unsupported(None);
+                }
                 let known = matches!(error, WireError::OtherCluster(_));
                 return Asked::Answered(known.then(|| self.wire.seal_reply(Kind::Refusal, &[], None)));
             }
@@ -192,8 +175,28 @@ impl Link {
             self.counters.challenged += 1;
             return Asked::Answered(Some(self.wire.seal_reply(Kind::Challenge, &[], opened.origin)));
         };
-        let request = frame::read(payload).inspect_err(|error| tracing::debug!(%error, "request refused"));
-        Asked::Request(request.ok(), opened.origin)
+        // Without a key, a caller is only believed about its own host.
+        let is_credible = |addr: &SocketAddr| opened.origin.is_some() || is_same_host(from, *addr);
+        if let Some(addr) = protocol::older_sender(payload).filter(is_credible) {
+            self.count_refused();
+            return Asked::Incompatible(addr, Mismatch::Older);
+        }
+        match minicbor::decode(payload).inspect_err(|error| tracing::debug!(%error, "request refused")) {
+            Err(error) if error.is_unknown_variant() => {
+                self.count_refused();
+                self.unsupported(opened.origin)
+            }
+            request => Asked::Request(request.ok(), opened.origin),
+        }
+    }
+
+    /// True for an unknown envelope version. With encryption such a packet is unauthenticated, so it proves nothing.
+    fn is_later_envelope(&self, error: &WireError) -> bool {
+        matches!(error, WireError::Version(_)) && self.wire.keyring().is_none()
+    }
+
+    fn unsupported(&mut self, request: Option<Origin>) -> Asked {
+        Asked::Answered(Some(self.wire.seal_reply(Kind::Reply, &protocol::unsupported(), request)))
     }
 
     /// Seals the reply to a request of that origin.
@@ -213,7 +216,13 @@ impl Link {
         let failure = reply.as_ref().err().cloned();
         let reply = reply.map(|frame| self.open_reply(to, stamp, frame, now));
         let is_other_cluster = matches!(reply, Ok(Err(WireError::OtherCluster(_))));
+        let mismatch = match &reply {
+            Ok(Ok(opened)) => protocol::mismatch(opened, again.as_ref().is_some_and(Again::is_probe)),
+            Ok(Err(error)) => self.is_later_envelope(error).then_some(Mismatch::Newer),
+            Err(_) => None,
+        };
         let answer = match reply {
+            _ if let Some(it) = mismatch => Err(format!("incompatible agent ({it}): {}", it.remedy())),
             Ok(opened) => opened.map_err(|error| error.to_string()),
             Err(NoAnswer::Closed) if self.wire.keyring().is_some() => Err(WRONG_KEY.to_owned()),
             Err(error) => Err(error.to_string()),
@@ -227,7 +236,7 @@ impl Link {
             self.ask_again(to, purpose, next);
             return None;
         }
-        Some(Ended { to, purpose, answer, failure, is_other_cluster })
+        Some(Ended { to, purpose, answer, failure, is_other_cluster, mismatch })
     }
 
     /// Opens an answer. One that opens was sent after the request it answers.
@@ -271,7 +280,7 @@ impl Link {
 
     /// Takes note that a node at `addr` has opened a stream from `from`: a host that does so gets what is sent to it.
     pub(super) fn note_stream(&mut self, from: SocketAddr, addr: SocketAddr) {
-        if from.ip().to_canonical() == addr.ip().to_canonical() {
+        if is_same_host(from, addr) {
             self.echoes.note_there(addr);
         }
     }
@@ -353,7 +362,7 @@ impl Link {
             Some(key) => self.open_again(waiting, Again::new(payload, key, &untried, waiting.purpose)),
             None => {
                 let (frame, stamp) = self.wire.seal_request(waiting.to, None, &payload);
-                self.note_opened(waiting, frame, stamp, None)
+                self.note_opened(waiting, frame, stamp, Again::plain(waiting.purpose))
             }
         }
     }
@@ -466,6 +475,10 @@ impl Link {
     pub(super) fn counters(&self) -> Counters {
         self.counters
     }
+}
+
+fn is_same_host(one: SocketAddr, other: SocketAddr) -> bool {
+    one.ip().to_canonical() == other.ip().to_canonical()
 }
 
 #[cfg(test)]

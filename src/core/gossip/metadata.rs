@@ -1,6 +1,6 @@
 //! Metadata as bytes.
 
-use std::{collections::BTreeMap, num::NonZeroU16};
+use std::{collections::BTreeMap, num::NonZeroU16, sync::Arc};
 
 use minicbor::{Decode, Encode};
 
@@ -15,6 +15,8 @@ use crate::{
 pub const MAX_RUMOUR: usize = 600;
 /// Largest record at all. It is sent to every member, so it is no place for data.
 pub const MAX_METADATA: usize = 16 << 10;
+/// Longest agent version that is shown, in bytes.
+const MAX_VERSION: usize = 64;
 
 /// Metadata as bytes. Fields are numbered and unknown ones skipped, so that versions can be mixed in one cluster: add
 /// fields freely, reuse no number.
@@ -52,6 +54,9 @@ struct Encoded {
     /// Set if the node has given no vote yet.
     #[n(13)]
     has_not_voted: Option<bool>,
+    /// The version of the agent, for display only.
+    #[n(14)]
+    agent_version: Option<String>,
 }
 
 /// Bytes that are no metadata.
@@ -71,6 +76,14 @@ pub struct MetadataTooLarge(usize);
 /// # Errors
 /// If the bytes are too many.
 pub fn encode(metadata: &Metadata) -> Result<Vec<u8>, MetadataTooLarge> {
+    encode_with_version(metadata, None)
+}
+
+/// Writes metadata together with the agent's version.
+pub(super) fn encode_with_version(
+    metadata: &Metadata,
+    version: Option<&str>,
+) -> Result<Vec<u8>, MetadataTooLarge> {
     let texts = |(key, value): (String, &String)| (key, value.clone());
     let encoded = Encoded {
         name: metadata.name.as_str().to_owned(),
@@ -91,6 +104,7 @@ pub fn encode(metadata: &Metadata) -> Result<Vec<u8>, MetadataTooLarge> {
         knowledge: metadata.founding.knowledge,
         has_no_vote: Some(true).filter(|_| !metadata.founding.may_vote),
         has_not_voted: Some(true).filter(|_| !metadata.founding.has_voted),
+        agent_version: version.map(str::to_owned),
     };
     let bytes = super::frame::write(&encoded);
     if bytes.len() > MAX_METADATA { Err(MetadataTooLarge(bytes.len())) } else { Ok(bytes) }
@@ -101,6 +115,11 @@ pub fn encode(metadata: &Metadata) -> Result<Vec<u8>, MetadataTooLarge> {
 /// # Errors
 /// If the bytes are too many, or break a rule of `node`.
 pub fn decode(bytes: &[u8]) -> Result<Metadata, MetadataError> {
+    decode_with_version(bytes).map(|(metadata, _)| metadata)
+}
+
+/// Reads metadata and the agent's version. A version that is not safe to display is ignored.
+pub(super) fn decode_with_version(bytes: &[u8]) -> Result<(Metadata, Option<Arc<str>>), MetadataError> {
     if bytes.len() > MAX_METADATA {
         return Err(MetadataError(format!("{} bytes", bytes.len())));
     }
@@ -143,7 +162,9 @@ pub fn decode(bytes: &[u8]) -> Result<Metadata, MetadataError> {
         check_tag_value(&value).map_err(invalid)?;
         metadata.tags.insert(key.try_into().map_err(invalid)?, value);
     }
-    Ok(metadata)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".+-".contains(&byte);
+    let is_version = |text: &String| (1..=MAX_VERSION).contains(&text.len()) && text.bytes().all(is_allowed);
+    Ok((metadata, encoded.agent_version.filter(is_version).map(Arc::from)))
 }
 
 #[cfg(test)]
@@ -204,6 +225,15 @@ mod tests {
         bytes[0] = 0xaf;
         bytes.extend([0x18, 99, 0x63, b'n', b'e', b'w']);
         assert_eq!(decode(&bytes), Ok(metadata()));
+    }
+
+    #[test]
+    fn a_version_that_is_unsafe_to_display_is_ignored() {
+        let long = "1".repeat(MAX_VERSION + 1);
+        for (version, is_kept) in [("1.2.3-rc.1+a", true), ("", false), ("1\t2", false), (&long, false)] {
+            let bytes = encode_with_version(&metadata(), Some(version)).unwrap();
+            assert_eq!(decode_with_version(&bytes), Ok((metadata(), is_kept.then(|| version.into()))));
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc};
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    metadata::{MetadataError, MetadataTooLarge, decode, encode},
+    metadata::{MetadataError, MetadataTooLarge, decode_with_version, encode_with_version},
     peer::{Peer, put_life, socket_bytes},
 };
 use crate::{
@@ -30,6 +30,7 @@ pub struct Record {
     life: LifeProof,
     bytes: Vec<u8>,
     metadata: Arc<Metadata>,
+    agent_version: Option<Arc<str>>,
 }
 
 /// The proof of a life, by its node: it says where the node gossips, and names the bytes of its metadata by their digest.
@@ -112,8 +113,8 @@ impl Record {
     /// If its owner has not signed it, or its bytes are no metadata.
     pub fn read(cluster: &ClusterName, claimed: Claimed, bytes: &[u8]) -> Result<Arc<Self>, MetadataError> {
         let life = LifeProof::verify(cluster, Claimed { digest: Sha256::digest(bytes).into(), ..claimed })?;
-        let metadata = decode(bytes)?.into();
-        Ok(Self { life, bytes: bytes.to_vec(), metadata }.into())
+        let (metadata, agent_version) = decode_with_version(bytes)?;
+        Ok(Self { life, bytes: bytes.to_vec(), metadata: metadata.into(), agent_version }.into())
     }
 
     /// The record of a node's own life.
@@ -126,11 +127,14 @@ impl Record {
         (addr, stamp, instance): (SocketAddr, Stamp, u64),
         metadata: Metadata,
     ) -> Result<Arc<Self>, MetadataTooLarge> {
-        let bytes = encode(&metadata)?;
+        let encode = |version| encode_with_version(&metadata, version).map(|bytes| (bytes, version));
+        // The version is left out if the tags need all the room.
+        let (bytes, version) = encode(Some(env!("CARGO_PKG_VERSION"))).or_else(|_| encode(None))?;
         let (digest, seal) = (Sha256::digest(&bytes).into(), Seal::from_bytes(&[0; Seal::LEN]));
         let unsigned = Claimed { owner: key.id(), addr, stamp, instance, digest, seal };
         let seal = key.seal(Domain::Life, cluster, &unsigned.content());
-        Ok(Self { life: LifeProof(Claimed { seal, ..unsigned }), bytes, metadata: metadata.into() }.into())
+        let life = LifeProof(Claimed { seal, ..unsigned });
+        Ok(Self { life, bytes, metadata: metadata.into(), agent_version: version.map(Arc::from) }.into())
     }
 
     /// The life that it proves.
@@ -151,6 +155,11 @@ impl Record {
     /// The owner's account of itself.
     pub fn metadata(&self) -> &Arc<Metadata> {
         &self.metadata
+    }
+
+    /// The version of the owner's agent, if it reports one.
+    pub(super) fn agent_version(&self) -> Option<&Arc<str>> {
+        self.agent_version.as_ref()
     }
 
     /// The metadata as its owner wrote it.

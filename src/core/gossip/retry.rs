@@ -1,13 +1,14 @@
-//! Retries of an encrypted request: with a freshness proof, under another key, or as a query for the peer's cluster name.
+//! Retries of a request: with a freshness proof, under another key, as a probe for an older protocol, or as a query for the peer's
+//! cluster name.
 
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 
-use super::action::Purpose;
+use super::{action::Purpose, protocol::PROBE};
 use crate::wire::{KeyId, PacketId, Wire};
 
-/// An encrypted request and its remaining attempts.
+/// A request and its remaining attempts.
 #[derive(Debug)]
 pub(super) struct Again {
     payload: Vec<u8>,
@@ -20,7 +21,9 @@ pub(super) struct Again {
 
 #[derive(Debug, Clone, Copy)]
 enum Attempt {
-    Request(KeyId),
+    Request(Option<KeyId>),
+    /// An agent of protocol 1 cannot decode the request, but it answers [`PROBE`].
+    Probe(Option<KeyId>),
     /// An agent of another cluster cannot decrypt the request even with the right key, but it can answer this query.
     NameQuery(KeyId),
 }
@@ -39,10 +42,27 @@ pub(super) enum Unanswered {
 impl Again {
     /// Plans the attempts under `key` and then under `others`, last first.
     pub(super) fn new(payload: Vec<u8>, key: KeyId, others: &[KeyId], purpose: Purpose) -> Self {
-        let may_be_seed = matches!(purpose, Purpose::Round | Purpose::Exchange | Purpose::Asked(_));
-        let queries = others.iter().copied().chain([key]).filter(|_| may_be_seed).map(Attempt::NameQuery);
-        let untried = queries.chain(others.iter().copied().map(Attempt::Request)).collect();
-        Self { payload, attempt: Attempt::Request(key), untried, challenged: false }
+        let keys = others.iter().copied().chain([key]).filter(|_| may_be_seed(purpose));
+        let queries = keys.clone().map(Attempt::NameQuery);
+        let probes = keys.map(Some).map(Attempt::Probe);
+        let requests = others.iter().copied().map(Some).map(Attempt::Request);
+        let untried = queries.chain(probes).chain(requests).collect();
+        Self { payload, attempt: Attempt::Request(Some(key)), untried, challenged: false }
+    }
+
+    /// Plans the attempts that follow an unencrypted request, which itself is never repeated.
+    pub(super) fn plain(purpose: Purpose) -> Option<Self> {
+        may_be_seed(purpose).then(|| Self {
+            payload: Vec::new(),
+            attempt: Attempt::Request(None),
+            untried: vec![Attempt::Probe(None)],
+            challenged: true,
+        })
+    }
+
+    /// True if the current attempt is the probe for an older protocol.
+    pub(super) fn is_probe(&self) -> bool {
+        matches!(self.attempt, Attempt::Probe(_))
     }
 
     /// The attempt to make after this outcome, if any.
@@ -57,7 +77,8 @@ impl Again {
     /// Encrypts the current attempt. Returns the frame and the id to which the response is bound.
     pub(super) fn seal(&self, wire: &mut Wire, to: SocketAddr) -> (Bytes, Option<PacketId>) {
         match self.attempt {
-            Attempt::Request(key) => wire.seal_request(to, Some(key), &self.payload),
+            Attempt::Request(key) => wire.seal_request(to, key, &self.payload),
+            Attempt::Probe(key) => wire.seal_request(to, key, PROBE),
             Attempt::NameQuery(key) => wire.seal_name_query(key),
         }
     }
@@ -66,4 +87,8 @@ impl Again {
     pub(super) fn kept_bytes(&self) -> usize {
         self.payload.len()
     }
+}
+
+fn may_be_seed(purpose: Purpose) -> bool {
+    matches!(purpose, Purpose::Round | Purpose::Exchange | Purpose::Asked(_))
 }

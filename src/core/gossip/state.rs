@@ -52,7 +52,7 @@ pub(super) enum Request {
 /// Reason given for a reply that tells nothing.
 pub(super) const SILENT: &str = "the agent there is leaving, or has stopped over a duplicate node id";
 
-/// Reply to a request.
+/// Reply to a request. Number 8 is defined in `protocol`.
 #[derive(Debug, Encode, Decode)]
 pub(super) enum Reply {
     /// Everything it knows, or the entries asked for.

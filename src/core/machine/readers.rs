@@ -21,6 +21,19 @@ impl Machine {
         self.server.note_unknown();
     }
 
+    /// Passes what gossip and the providers know to the bootstrap, and starts the protocol checks that it has to wait for.
+    pub(super) fn share_sightings(&mut self, now: Instant) {
+        let mut sightings = self.lookout().sightings(now);
+        let may_bootstrap = self.bootstrap.cluster().is_none() && self.bootstrap.may_vote();
+        let due = if may_bootstrap { self.awaited.checks(&sightings.unanswered_seeds, now) } else { vec![] };
+        let protocols = self.gossip.check_protocols(&due, now);
+        // An incompatible peer may have a vote. Counting it also lets an operator declare it gone.
+        sightings.counted.silent.extend(protocols.incompatible.keys());
+        self.bootstrap.set_protocols(protocols);
+        self.bootstrap.handle_sightings(sightings, now);
+        self.review.mark_seen(self.membership.index);
+    }
+
     /// Tells the other members of the cluster that is known here.
     pub(super) fn tell_news(&mut self, now: Instant) {
         let cluster = self.bootstrap.cluster();

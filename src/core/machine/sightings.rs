@@ -19,6 +19,9 @@ use crate::{
 const DIRECT_FOR: Duration = Duration::from_secs(5);
 /// Most members whose contact is looked at after each input; that of more is seen with the ages, once a second.
 const WATCHED: usize = 64;
+/// Largest number of silent seeds that are dialled at once before a bootstrap: half of the streams that may be open. Longer lists are
+/// left to the join loop.
+const MAX_CHECKED: usize = 32;
 
 /// Addresses that the providers list.
 pub(super) type Seeds = BTreeMap<SocketAddr, Listed>;
@@ -56,6 +59,25 @@ pub(super) struct Awaited {
     pub(super) unheard_providers: bool,
     /// Set if seeds of the other family than this node's are waited for, too.
     pub(super) both_families: bool,
+    /// Time for which the bootstrap waits for a silent seed.
+    pub(super) patience: Duration,
+}
+
+impl Awaited {
+    /// The silent seeds that must be dialled before a bootstrap, each with the earliest time at which that dial may have ended.
+    ///
+    /// Each is dialled when it is listed, and again after 70 % of the patience in case its agent was restarting. The remaining 30 %
+    /// cover a connection timeout, so a dead seed does not delay the bootstrap further.
+    pub(super) fn checks(&self, silent: &Seeds, now: Instant) -> Vec<(SocketAddr, Instant)> {
+        if silent.len() > MAX_CHECKED {
+            return Vec::new();
+        }
+        let check = |(addr, listed): (&SocketAddr, &Listed)| {
+            let again = listed.since + self.patience * 7 / 10;
+            (*addr, if now < again { listed.since } else { again })
+        };
+        silent.iter().map(check).collect()
+    }
 }
 
 /// Facts from which sightings are made.

@@ -184,7 +184,7 @@ fn an_address_is_silent_that_is_listed_and_nobodys() {
     let listed = [addr(0), addr(1), addr(2), addr(3), v6];
     let seeds = sightings::list(&Seeds::new(), listed.map(Seed::from), now);
     let of = |both_families| {
-        let awaited = Awaited { both_families, unheard_providers: false };
+        let awaited = Awaited { both_families, ..Awaited::default() };
         let lookout = Lookout {
             gossip: &gossip,
             membership: &membership,

@@ -16,7 +16,7 @@ use crate::{
     membership::Membership,
     retry_join::Update,
     servers::{Seen, ServerHealth},
-    snapshot::{About, Discovery, ProviderReport, Snapshot, Writes},
+    snapshot::{About, Discovery, ProviderReport, Snapshot, Versions, Writes},
 };
 
 /// Interval at which a snapshot is published though nothing has changed, so that `last_heard` stays true.
@@ -34,6 +34,7 @@ pub(super) struct Publisher {
     server: Option<Arc<Seen>>,
     /// Published on its own channel because [`Snapshot`] is a public struct that cannot gain fields.
     pub(super) server_health: watch::Sender<ServerHealth>,
+    pub(super) versions: watch::Sender<Arc<Versions>>,
     snapshots: watch::Sender<Arc<Snapshot>>,
     noticing: Noticing,
     lasting: Lasting,
@@ -54,8 +55,19 @@ impl Publisher {
         let (snapshots, seen) = watch::channel(first);
         let lasting = Lasting::default();
         let server_health = watch::Sender::default();
+        let versions = watch::Sender::new(versions(machine));
         (
-            Self { about, discovery, server: None, server_health, snapshots, noticing, lasting, refresh_at },
+            Self {
+                about,
+                discovery,
+                server: None,
+                server_health,
+                versions,
+                snapshots,
+                noticing,
+                lasting,
+                refresh_at,
+            },
             seen,
         )
     }
@@ -149,6 +161,7 @@ impl Publisher {
         }
         let next = Arc::new(next);
         if last.membership.index != next.membership.index {
+            self.versions.send_replace(versions(machine));
             log_changes(&last.membership, &next.membership);
         }
         self.lasting.follow(&next.founding, &self.about, now);
@@ -166,6 +179,11 @@ impl Publisher {
             has_news
         });
     }
+}
+
+fn versions(machine: &Machine) -> Arc<Versions> {
+    let ids = machine.membership().members.keys();
+    Arc::new(ids.filter_map(|id| Some((*id, machine.gossip().agent_version(*id)?.clone()))).collect())
 }
 
 fn server_index(snapshot: &Snapshot) -> Option<u64> {

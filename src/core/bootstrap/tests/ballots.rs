@@ -432,3 +432,23 @@ fn a_refused_ballot_is_retried_once_the_surplus_seeds_no_longer_count() {
     host.see(sightings(2));
     assert!(prepared(&host.wait(60 * SECOND)) > ballot);
 }
+
+#[test]
+fn an_acceptor_does_not_vote_beside_an_incompatible_or_unchecked_seed() {
+    use crate::bootstrap::protocols::{Mismatch, Protocols};
+    let addr: SocketAddr = "10.0.0.9:7946".parse().unwrap();
+    let incompatible = Protocols { incompatible: [(addr, Mismatch::Older)].into(), ..Protocols::default() };
+    let unchecked = Protocols { unchecked: [addr].into(), ..Protocols::default() };
+    for (protocols, votes) in [(incompatible, false), (unchecked, false), (Protocols::default(), true)] {
+        let mut host = Host::new(config(3));
+        let (mut seen, mut prepare) = (sightings(2), prepare(1, 3));
+        seen.counted.silent.insert(addr);
+        prepare.counted.silent.insert(addr);
+        host.machine.set_protocols(protocols);
+        host.see(seen);
+        host.hear(1, Body::Prepare(prepare));
+        assert_eq!(host.disk.promised.is_some(), votes);
+        host.hear(1, founded(&founding(1..4, 1)));
+        assert_eq!(host.decision(), "join", "a known cluster is not affected");
+    }
+}

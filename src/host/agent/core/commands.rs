@@ -1,6 +1,6 @@
 //! Requests from inside this process: what each asks of the machine, and when it is answered.
 
-use std::time::Instant;
+use std::{sync::Arc, time::Instant};
 
 use tokio::sync::watch;
 
@@ -11,7 +11,7 @@ use crate::{
     machine::zone_of,
     node::{NodeId, PersonName},
     servers::{LocalServerState, ServerHealth},
-    snapshot::Clock,
+    snapshot::{Clock, Versions},
 };
 
 /// Requests of operators to join that may be under way: with 64 addresses each, as many as are remembered.
@@ -24,6 +24,11 @@ impl Core {
     /// The channel on which the reporter publishes the local server's health.
     pub(crate) fn server_health(&self) -> watch::Sender<ServerHealth> {
         self.publisher.server_health.clone()
+    }
+
+    /// The channel on which the members' agent versions are published.
+    pub(crate) fn versions(&self) -> watch::Sender<Arc<Versions>> {
+        self.publisher.versions.clone()
     }
 
     /// Takes in one request.

@@ -1,0 +1,55 @@
+//! Agents with a seed that speaks a later protocol version.
+
+use std::{
+    io::{Read as _, Write as _},
+    net::TcpListener,
+    thread,
+};
+
+use chronik_agent::wire::{self, Kind};
+
+use crate::{
+    founding_api::{LOOK, places, seeds, wait_until},
+    running::run,
+    siege::envelope::framed,
+};
+
+/// Answers every request as an agent that speaks only protocol 3.
+fn serve_newer(listener: &TcpListener) {
+    let reply = framed(&wire::seal(&"chronik".parse().unwrap(), Kind::Reply, b"\x82\x08\x82\x03\x03"));
+    for mut stream in listener.incoming().flatten() {
+        let mut length = [0; 4];
+        if stream.read_exact(&mut length).is_ok()
+            && stream.read_exact(&mut vec![0; u32::from_be_bytes(length) as usize]).is_ok()
+        {
+            stream.write_all(&reply).ok();
+        }
+    }
+}
+
+#[test]
+fn a_newer_seed_prevents_a_bootstrap_until_it_is_declared_gone() {
+    let places = places(4);
+    let newer = &places[3].gossip;
+    let listener = TcpListener::bind(newer).unwrap();
+    thread::spawn(move || serve_newer(&listener));
+    let agents: Vec<_> = places[..3].iter().map(|place| place.start_server(&seeds(&places))).collect();
+    let expected = format!("incompatible agent at {newer} (newer protocol version)");
+    for agent in &agents {
+        let answer = wait_until(agent, LOOK, |answer| answer["reasons"][0]["code"] == "not_admitted");
+        let reason = answer["reasons"][0].to_string();
+        assert!(reason.contains(&expected) && reason.contains("upgrade this agent"), "{reason}");
+    }
+    for agent in &agents {
+        let ended = run(["bootstrap", "vouch", "--gone", newer, "--yes", &agent.at()]);
+        assert_eq!(ended.code, 0, "{ended:?}");
+    }
+    for agent in &agents {
+        wait_until(agent, LOOK, |answer| answer["cluster_id"].is_string());
+        assert_eq!(agent.log().matches("cannot gossip with an incompatible agent").count(), 1);
+        let members = agent.get("/v1/members").json();
+        let versions: Vec<_> =
+            members["members"].as_array().unwrap().iter().map(|it| &it["version"]).collect();
+        assert_eq!(versions, [env!("CARGO_PKG_VERSION"); 3]);
+    }
+}
