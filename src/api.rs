@@ -2,6 +2,7 @@
 
 pub mod configuration;
 mod discovery;
+pub(crate) mod former_id;
 pub mod founding;
 pub mod keys;
 pub mod notices;

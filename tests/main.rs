@@ -49,6 +49,7 @@ mod loopback;
 mod many_addrs;
 mod memory;
 mod messages;
+mod migration;
 #[cfg(feature = "aws")]
 #[path = "../providers/tests/moto.rs"]
 mod moto;

@@ -34,9 +34,10 @@ pub(super) struct AdoptArgs {
     yes: bool,
 }
 
-pub(super) async fn run(args: AdoptArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+pub(super) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let members: api::Members = client.read_now("/v1/members").await?;
+    args.voter.iter_mut().for_each(|id| *id = api::former_id::resolve(&members, *id));
     let is_meant = |member: &&api::Member| {
         let all =
             args.voter.is_empty() && member.role == Role::Server && member.status == MemberStatus::Alive;

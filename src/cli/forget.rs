@@ -65,7 +65,8 @@ pub(super) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Out
 /// The members that are meant, with words for each, or the reason for which nobody knows which those are.
 async fn find(client: &Client, node: &str) -> Result<Result<Vec<(NodeId, String)>, String>, CliError> {
     let members: api::Members = client.read_now("/v1/members").await?;
-    let is_meant = |member: &&api::Member| member.name.as_str() == node || member.id.to_string() == node;
+    let id = node.parse().ok().map(|id| api::former_id::resolve(&members, id));
+    let is_meant = |member: &&api::Member| member.name.as_str() == node || Some(member.id) == id;
     let meant: Vec<&api::Member> = members.members.iter().filter(is_meant).collect();
     // Hosts that are built anew keep their names: all are meant that were before the living one.
     let over: Vec<&api::Member> = meant.iter().copied().filter(|member| !member.status.is_active()).collect();

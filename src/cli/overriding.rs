@@ -40,7 +40,8 @@ pub(super) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
     let client = args.at.client()?;
     let members: api::Members = client.read_now("/v1/members").await?;
     let name = |id: &NodeId| {
-        let member = members.members.iter().find(|member| member.id == *id);
+        let member =
+            members.members.iter().find(|member| member.id == api::former_id::resolve(&members, *id));
         member.map_or_else(|| format!("{id} (unknown)"), |member| format!("{} ({id})", member.name))
     };
     let founders: Vec<String> = args.founders.iter().map(name).collect();

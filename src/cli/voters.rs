@@ -14,7 +14,10 @@ use super::{
     output::{Format, Outcome, Output},
 };
 use crate::{
-    api::voters::{RecoverRequest, VerdictName, Voters, WishAnswer, WishRequest},
+    api::{
+        self,
+        voters::{RecoverRequest, VerdictName, Voters, WishAnswer, WishRequest},
+    },
     node::NodeId,
     servers::{Recovery, ServerFlag},
 };
@@ -100,7 +103,11 @@ pub(super) async fn run(args: VotersArgs, output: &mut Output<'_>) -> Result<Out
 async fn carry_out(verb: &str, args: WishArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let (until, led_by) = (now() + args.timeout, now() + LED_WITHIN);
-    let mut wish = Wish { client: &client, verb, node: args.node, planned: None };
+    let node = match args.node.parse() {
+        Ok(id) => api::former_id::resolve(&client.read_now("/v1/members").await?, id).to_string(),
+        Err(_) => args.node,
+    };
+    let mut wish = Wish { client: &client, verb, node, planned: None };
     let mut said = String::new();
     // Set once the plan was said, and agreed to.
     let mut has_begun = false;

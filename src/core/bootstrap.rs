@@ -37,6 +37,7 @@ mod founding;
 mod holding;
 mod knowledge;
 mod known;
+pub mod legacy;
 mod listing;
 mod look;
 mod message;

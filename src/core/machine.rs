@@ -63,8 +63,8 @@ pub struct Machine {
     server: ServerBeside,
     seeds: Seeds,
     awaited: Awaited,
-    /// Digest of the founders that this node names.
-    named: Option<u64>,
+    /// This node's id before it was migrated.
+    former_id: Option<NodeId>,
     /// Address of another agent that has this node's id.
     duplicate: Option<SocketAddr>,
     /// `--bootstrap-expect`, for the quorum.
@@ -93,8 +93,8 @@ impl Machine {
     ) -> Self {
         let expect =
             founding.terms.as_ref().and_then(|terms| NonZeroU16::new(u16::try_from(terms.expect()).ok()?));
-        let named = founding.terms.as_ref().and_then(bootstrap::Terms::named_digest);
         let awaited = Awaited { patience: founding.timing.patience, ..Awaited::default() };
+        let former_id = record.founding.former_id();
         let NodeRecord { epoch, founding: record } = record;
         let council = Council::new(StdRng::from_rng(&mut rng));
         let bootstrap = Bootstrap::new(founding, record, now, rng);
@@ -109,7 +109,7 @@ impl Machine {
             server: ServerBeside::default(),
             seeds: Seeds::new(),
             awaited,
-            named,
+            former_id,
             duplicate: None,
             expect,
             review: Review::new(now),

@@ -1,6 +1,7 @@
 //! The members, as this node knows them: an ordered, versioned view computed from gossip.
 
 mod coordinate;
+pub mod former_id;
 mod metadata;
 
 use std::{

@@ -39,6 +39,11 @@ impl NodeId {
             && *self.0.hyphenated().encode_lower(&mut Uuid::encode_buffer()) == *text
     }
 
+    /// True for a random id from before node keys. Those are UUIDs of version 7, and ids derived from a key have version 8.
+    pub(crate) fn is_legacy(self) -> bool {
+        self.0.get_version_num() == 7
+    }
+
     /// The sixteen bytes of the id, in network order.
     pub fn as_bytes(&self) -> &[u8; Self::LEN] {
         self.0.as_bytes()

@@ -260,12 +260,22 @@ impl<T> Signed<T> {
     pub fn cluster(&self) -> &ClusterName {
         &self.cluster
     }
+
+    /// The encoded statement, including fields that `T` does not have.
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 impl<T: Statement> Signed<T> {
     /// Signs a statement.
     pub(crate) fn new(key: &NodeKey, cluster: &ClusterName, content: T) -> Self {
         let bytes = minicbor::to_vec(&content).expect("writing to a vector cannot fail");
+        Self::encoded(key, cluster, content, bytes)
+    }
+
+    /// Signs `bytes`, which must decode to `content` and may have additional fields.
+    pub(crate) fn encoded(key: &NodeKey, cluster: &ClusterName, content: T, bytes: Vec<u8>) -> Self {
         let seal = key.seal(T::DOMAIN, cluster, &bytes);
         Self { content, signer: key.id(), cluster: cluster.clone(), bytes, seal }
     }

@@ -174,6 +174,8 @@ impl Agent {
         let advertised = advertise::choose(config.advertise.as_ref(), addr, &interfaces)?;
         let started = clock();
         let mut rng: StdRng = StdRng::from_rng(&mut system_rng());
+        let metadata = settings::metadata(&config, advertised.addr);
+        state.migrate(|old| old.migrate(new_key(), &config.cluster, config.role, &metadata.endpoints))?;
         let Start { node, former, fault } = start_of_life(&state, started)?;
         let settings = Settings {
             cluster: config.cluster.clone(),
@@ -182,7 +184,7 @@ impl Agent {
             addr: advertised.addr,
             epoch: node.epoch,
             former,
-            metadata: settings::metadata(&config, advertised.addr),
+            metadata,
             cached: state.peers(),
             encryption: keys::at_start(&config, addr, &mut system_rng())?,
             read_record: gossip::Record::read,

@@ -9,6 +9,7 @@ mod former;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
 mod home;
+mod migration;
 mod modes;
 mod record;
 
@@ -97,11 +98,12 @@ impl StateDir {
         if matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)) {
             return Ok(false);
         }
-        Self { path: path.to_owned(), _lock: lock }.node().map(|_| true)
+        let dir = Self { path: path.to_owned(), _lock: lock };
+        if dir.legacy_record().is_some() { Ok(true) } else { dir.node().map(|_| true) }
     }
 
     /// Reads the record of this node; `None` on its first start, and if the record is of a version without node keys and holds
-    /// nothing that must not be lost.
+    /// nothing that must not be lost. An agent migrates a `record 1` before it calls this.
     ///
     /// # Errors
     /// If the record is there and does not read, or is of that version and holds a vote or a cluster: that is never taken for a

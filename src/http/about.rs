@@ -18,7 +18,7 @@ use super::{
     settings::settings,
     state::Api,
 };
-use crate::{api, snapshot::Snapshot};
+use crate::{api, membership::former_id, snapshot::Snapshot};
 
 fn index(snapshot: &Snapshot) -> u64 {
     snapshot.membership.index
@@ -36,7 +36,7 @@ pub(super) async fn myself(
     let member = snapshot.myself();
     let server = local_server::attested(&api.shared.last_report, &snapshot);
     let up = u8::from(server.as_ref().is_some_and(|server| server.up == Some(true)));
-    let body = json(&api::Myself {
+    let myself = api::Myself {
         index: index(&snapshot),
         cluster: about.cluster.clone(),
         id: about.id,
@@ -55,7 +55,9 @@ pub(super) async fn myself(
         coordinate: member.and_then(|member| member.coordinate.as_ref()).map(coordinate),
         server,
         driver: snapshot.server.as_deref().map(founding::driver),
-    });
+    };
+    let former_id = member.and_then(|member| former_id::of(&member.tags));
+    let body = json(&api::former_id::SelfResponse { myself, former_id });
     let (joined, leaving) = (u8::from(snapshot.joined), u8::from(snapshot.leaving));
     let seen = snapshot.server.as_ref().map(|server| (server.index, server.applied)).unwrap_or_default();
     let (seen, applied) = (seen.0, seen.1.unwrap_or_default());

@@ -61,7 +61,7 @@ fn members() -> Vec<Route> {
         get("/v1/reachability", "who reaches whom, by UDP or TCP, as each agent says", reachability::get)
             .answers::<api::reachability::Reachability>(),
         get("/v1/self", "this agent: its id, addresses and server", about::myself)
-            .answers::<api::Myself>()
+            .answers::<api::former_id::SelfResponse>()
             .polls(),
         get("/v1/quorum", "the quorum as this agent sees it", quorum::get).answers::<api::Quorum>().polls(),
         get("/v1/bootstrap", "the decision: what the server is to do", local_server::get)

@@ -13,7 +13,7 @@ use crate::{
         self,
         rtt::{Rtt, RttBasis, RttEnd},
     },
-    membership::Member,
+    membership::{Member, former_id},
     snapshot::Snapshot,
 };
 
@@ -57,7 +57,9 @@ fn rtt(snapshot: &Snapshot, from: Option<&str>, to: Option<&str>) -> Result<Rtt,
 /// The one member with this id or name; `key` is the query key that names it.
 fn find<'a>(snapshot: &'a Snapshot, key: &str, text: &str) -> Result<&'a Member, Problem> {
     let members = &snapshot.membership.members;
-    if let Some(member) = text.parse().ok().and_then(|id| members.get(&id)) {
+    if let Some(member) =
+        text.parse().ok().and_then(|id| members.get(&former_id::resolve(&snapshot.membership, id)))
+    {
         return Ok(member);
     }
     let named: Vec<_> = members.values().filter(|member| member.name.as_str() == text).collect();

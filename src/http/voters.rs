@@ -25,6 +25,7 @@ use crate::{
     },
     bootstrap::{Cluster, ClusterId, Voter},
     council::{Outcome, Verb, Verdict},
+    membership::former_id,
     node::{NodeId, NodeName},
     servers::{LocalServerState, Seen, ServerHealth},
     snapshot::Snapshot,
@@ -92,7 +93,9 @@ fn recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -> Resu
         "this agent knows no way to bring its server up alone: use the server's own tool".to_owned()
     })?;
     let me = snapshot.myself().ok_or("this agent is not ready: ask again")?;
-    if request.keep != me.id.to_string() && request.keep != me.name.as_str() {
+    if former_id::resolve_text(&snapshot.membership, &request.keep) != me.id.to_string()
+        && request.keep != me.name.as_str()
+    {
         return Err(format!("this is the agent of {}: say it at that of {}", me.name, request.keep));
     }
     let cluster = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.established);
@@ -138,7 +141,8 @@ fn unknown_state(api: &Api, seen: &Seen) -> Option<String> {
 /// Takes a wish to the agent beside the leader.
 async fn wish(api: &Api, verb: Verb, request: WishRequest) -> Result<Response, Problem> {
     let (leader, name) = leader(api, &api.handle.snapshot())?;
-    let asked = api.handle.wish(leader, (verb, request.node), request.ticket);
+    let node = former_id::resolve_text(&api.handle.snapshot().membership, &request.node);
+    let asked = api.handle.wish(leader, (verb, node), request.ticket);
     let silent = |_| {
         let detail = format!(
             "{name}, beside the leader, gave no answer within {} s: ask again",

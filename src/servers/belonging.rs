@@ -34,6 +34,8 @@ impl Belonging {
         match driver.founded_as(founding) {
             names if names.is_empty() => Self::Open,
             names if names.contains(&identity.group) => Self::Same(cluster.id),
+            // Before drivers existed, a server may have been initialised with any token or group name.
+            _ if founding.is_legacy() => Self::Open,
             _ => Self::Other(adopted),
         }
     }

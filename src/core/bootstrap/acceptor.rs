@@ -86,7 +86,19 @@ impl FoundingRecord {
         let is_over = |founding: &Founding| {
             foundings.contains_key(&founding.id()) || founding.ids().all(|id| retired.contains_key(&id))
         };
-        self.accepted.as_ref().filter(|accepted| !is_over(&accepted.founding))
+        self.accepted
+            .as_ref()
+            .filter(|accepted| !is_over(&accepted.founding) && !self.is_superseded(accepted))
+    }
+
+    /// True if a vote from before the migration no longer binds: its outcome is known, or the founders were named and all have
+    /// migrated. A vote on a list of former ids cannot be completed, but a named founder that decided it would have reported so.
+    fn is_superseded(&self, Accepted { terms, founding, .. }: &Accepted) -> bool {
+        let ids = self.reading().former_ids();
+        let have_migrated = || founding.ids().all(|id| ids.claimants(id).next().is_some());
+        founding.is_legacy()
+            && (ids.foundings().contains_key(&founding.id())
+                || matches!(terms, Terms::Named(_)) && have_migrated())
     }
 
     /// Checks what both phases require: taking part, the same terms, no promise to a higher ballot, and no more servers than the

@@ -17,6 +17,7 @@ use super::{
     doubt::Doubt,
     founding::{ClusterId, Founder},
     knowledge::{Knowledge, Words},
+    legacy::origin::Origin,
     message::{Answer, Body, Nack, Refusal},
     notes::Notes,
     offer::{self, Offer},
@@ -176,15 +177,14 @@ impl Agreement {
                 content.holds = Some(self.record.restore_progress(remembered));
             }
             let report = Report { number: mine.number + 1, ..content };
-            let report = Signed::new(&self.record.key, name, report);
-            self.record.knowledge.reports.insert(me, report);
+            self.record.store_report(name, report, |origin| origin.is_local = false);
             news = true;
         }
         // An operator took this node for gone: a report of another number shows that it is not.
         if self.knowledge().is_forgotten(me) {
             let report = self.record.own_report().cloned().unwrap_or_default();
             let report = Report { number: report.number + 1, ..report };
-            self.record.knowledge.reports.insert(me, Signed::new(&self.record.key, name, report));
+            self.record.store_report(name, report, |origin| origin.is_local = false);
         }
         self.drop_campaign_if_overtaken();
         news
@@ -199,6 +199,13 @@ impl Agreement {
     pub(super) fn report(&mut self, change: impl FnOnce(&mut Report)) {
         self.record.report(change);
         self.drop_campaign_if_overtaken();
+    }
+
+    /// Replaces this node's report, and changes the origin in it.
+    pub(super) fn store_report(&mut self, report: Report, change: impl FnOnce(&mut Origin)) {
+        if let Some(name) = self.record.cluster_name.clone() {
+            self.record.store_report(&name, report, change);
+        }
     }
 
     /// Changes the notes about the server in this cluster.

@@ -1,12 +1,13 @@
 //! The cluster of which the server beside this agent is, whatever else stands.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::SocketAddr};
 
 use super::{
     cluster::Cluster,
     config::Admission,
     decision::Facts,
     founding::{ClusterId, Founding},
+    knowledge::Words,
     known::Standing,
     notes::Notes,
     offer,
@@ -59,9 +60,11 @@ impl Facts<'_> {
         let Self { saved, situation, standing } = self;
         let only_joins = |id| situation.is_in_view(id) && !situation.counted().ids.contains_key(&id);
         let is_bypass = |founding: &Founding| founding.operator().is_some() && founding.ids().all(only_joins);
-        let mut rest =
-            standing.clusters.values().filter(|it| !(it.by.is_empty() && it.founding.is_some_and(is_bypass)));
-        let founding = rest.next()?.founding?;
+        let mut rest = standing
+            .clusters
+            .values()
+            .filter(|it| !(it.by.is_empty() && it.founding.as_deref().is_some_and(is_bypass)));
+        let founding = rest.next()?.founding.as_deref()?;
         (rest.next().is_none() && founding.founder(saved.node_id()).is_some()).then(|| founding.id())
     }
 
@@ -91,7 +94,7 @@ impl Facts<'_> {
             saved.own_report().and_then(|report| report.group.as_ref()).map(|group| group.cluster_id);
         let is_alive = |id| situation.is_alive(id);
         let founded = standing.clusters.iter().find_map(|(id, claimed)| {
-            let is_founder = claimed.founding?.founder(saved.node_id()).is_some();
+            let is_founder = claimed.founding.as_ref()?.founder(saved.node_id()).is_some();
             (is_founder && standing.cluster(*id, &is_alive)?.established).then_some(*id)
         });
         let is_proven =
@@ -109,9 +112,28 @@ impl Facts<'_> {
         let is_operators = cluster.founding.as_ref().is_some_and(|founding| founding.operator().is_some());
         let proof = saved.knowledge.foundings.get(&cluster.id);
         let terms = proof.map(|proof| proof.terms().1);
-        is_operators
+        let own_terms = situation.config().terms.as_ref();
+        let is_acceptable = match cluster.founding.as_ref().filter(|_| proof.is_none()) {
+            None => is_operators || terms == own_terms,
+            // Without a certificate there are no terms to compare, and no founder has consented to an override.
+            Some(founding) => {
+                saved.reading().former_ids().own().is_some_and(|own| own.cluster_id == Some(cluster.id))
+                    || is_operators && saved.words == Words::Everywhere
+                    || own_terms.is_some_and(|terms| terms.expect() == founding.founders().len())
+            }
+        };
+        is_acceptable
             || saved.has_accepted(cluster.id)
             || saved.notes_of(cluster.id).is_some_and(Notes::is_own)
-            || terms == situation.config().terms.as_ref()
+    }
+
+    /// The address of a live agent that was migrated from a copy of this node's record. Without a gossip key any host can claim
+    /// that, so it does not hold back a server that has data.
+    pub(super) fn namesake(&self) -> Option<SocketAddr> {
+        let Self { saved, situation, .. } = self;
+        let applies = saved.words == Words::Everywhere || !situation.server_holds_data();
+        let mut claimants = saved.reading().former_ids().claimants(saved.former_id().filter(|_| applies)?);
+        let other = claimants.find(|id| *id != saved.node_id() && situation.is_alive(*id))?;
+        Some(situation.sightings().nodes.get(&other)?.founder.addr)
     }
 }

@@ -16,6 +16,7 @@
 
 mod guard;
 mod instances;
+mod migration;
 mod model;
 mod node;
 mod numbering;

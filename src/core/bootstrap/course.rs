@@ -10,10 +10,12 @@ use super::{
     config::Config,
     consent::Consent,
     decision::Outcome,
+    departure,
     difference::Difference,
     founding::ClusterId,
     holding,
-    knowledge::{Knowledge, Words},
+    knowledge::Knowledge,
+    legacy::progress,
     look::Questions,
     message::{Answer, Body, Looked},
     notes::{Blank, Notes},
@@ -100,6 +102,7 @@ impl Bootstrap {
     /// Takes back what the server here has reported about its group.
     pub fn retract(&mut self, now: Instant) {
         self.agreement.report(|own| own.group = None);
+        progress::retract_rival(&mut self.agreement);
         self.situation.set_misreported(None);
         self.tell_all();
         self.finish_input(now);
@@ -126,6 +129,10 @@ impl Bootstrap {
         }
     }
 
+    pub(crate) fn config(&self) -> &Config {
+        self.situation.config()
+    }
+
     /// Asks a node for what it knows.
     fn ask(&mut self, id: NodeId) {
         let number = self.pace.number_question(id);
@@ -146,7 +153,8 @@ impl Bootstrap {
             None if report.adopt || self.situation.server_holds_data() => Cluster::reported(reported),
             None => return Err(ReportRefused::Unknown(reported)),
         };
-        let voters = report.resolve(&cluster, &self.situation.known_founders())?;
+        let voters =
+            progress::rename_voters(report, record).resolve(&cluster, &self.situation.known_founders())?;
         let before =
             record.own_report().and_then(|own| own.group.as_ref()).filter(|own| own.cluster_id == reported);
         let mut group = GroupReport {
@@ -171,6 +179,7 @@ impl Bootstrap {
             let next = || ListIndex { is_given: false, value: record.reading().next_own_index(reported) };
             group.index = kept.map_or_else(next, |before| before.index);
         }
+        let group = progress::keep_voters(group, record);
         self.situation.set_recovers(None);
         // A server that was told to initialise, and reports its group, has done so.
         if record.notes_of(reported).is_some_and(Notes::is_own) {
@@ -216,7 +225,8 @@ impl Bootstrap {
     /// Ends every input: news go to other nodes, a ballot is driven, and the decision follows.
     pub(super) fn finish_input(&mut self, now: Instant) {
         self.pace.clear_wake();
-        self.remember_the_living();
+        departure::remember_the_living(&mut self.agreement, &self.situation);
+        progress::rename_founders(&mut self.situation, self.agreement.record());
         let standing = self.agreement.record().standing();
         let knowledge = self.agreement.knowledge();
         let mut settled = standing.settled_ids();
@@ -234,6 +244,7 @@ impl Bootstrap {
         } else {
             self.review_refusal();
             let readiness = Readiness::assess(&self.situation, &self.agreement, now);
+            let readiness = progress::explain(readiness, &self.situation, self.agreement.record());
             let Self { situation, agreement, pace, outbox, .. } = self;
             Proposer { situation, agreement, pace, outbox, now }.drive(readiness)
         };
@@ -253,17 +264,6 @@ impl Bootstrap {
         }
     }
 
-    /// Takes back that a node was forgotten which is seen alive. Where words spread it says so itself, by a report of another number;
-    /// where they do not, it has not heard of this one.
-    fn remember_the_living(&mut self) {
-        if self.situation.config().words == Words::Everywhere {
-            return;
-        }
-        let forgotten = self.agreement.knowledge().forgotten();
-        let back: Vec<NodeId> = forgotten.into_keys().filter(|id| self.situation.is_in_view(*id)).collect();
-        back.into_iter().for_each(|id| self.agreement.remember(id));
-    }
-
     /// Advances the rollback guard, then records the local server's report.
     fn note_server(&mut self, now: Instant) {
         let record = self.agreement.record();
@@ -275,7 +275,9 @@ impl Bootstrap {
             cluster.as_ref().is_some_and(|it| self.guard.is_waiting(it, record, &self.situation));
         self.pace.wake_at(self.guard.retry_at());
         to_ask.into_iter().for_each(|id| self.ask(id));
-        if holding::note(&mut self.agreement, &mut self.situation, cluster.as_ref(), is_guarded) {
+        let is_renamed = !is_guarded && progress::update_report(&mut self.agreement, &self.situation);
+        if holding::note(&mut self.agreement, &mut self.situation, cluster.as_ref(), is_guarded) || is_renamed
+        {
             self.tell_all();
         }
     }

@@ -87,8 +87,9 @@ impl Facts<'_> {
             return None;
         }
         let me = self.saved.node_id();
-        let is_ours =
-            |id: &ClusterId| clusters[id].founding.is_some_and(|founding| founding.founder(me).is_some());
+        let is_ours = |id: &ClusterId| {
+            clusters[id].founding.as_ref().is_some_and(|founding| founding.founder(me).is_some())
+        };
         let mut ids: Vec<ClusterId> =
             clusters.keys().copied().filter(|_| is_open || meant.is_some()).collect();
         ids.sort_by_key(|id| (Some(*id) != meant, !is_ours(id)));
@@ -111,7 +112,7 @@ impl Facts<'_> {
     fn two_clusters(&self, ours: ClusterId, rival: ClusterId) -> Reason {
         let behind = |id: ClusterId| {
             let claimed = &self.standing.clusters[&id];
-            let founders = claimed.founding.into_iter().flat_map(Founding::ids);
+            let founders = claimed.founding.as_deref().into_iter().flat_map(Founding::ids);
             let by: BTreeSet<NodeId> = founders.chain(claimed.by.iter().copied()).collect();
             let names: BTreeSet<String> = by.into_iter().map(|id| self.situation.name_of(id)).collect();
             Listing(names.into_iter().collect())
@@ -175,6 +176,9 @@ impl Facts<'_> {
         if claimed.founding.is_none() && !claimed.by.iter().any(|id| situation.is_alive(*id)) {
             let by = Listing(claimed.by.iter().map(|id| situation.name_of(*id)).collect());
             return Some(Reason::ClaimUnconfirmed { cluster_id: cluster.id, by });
+        }
+        if let Some(addr) = self.namesake().filter(|_| group.me.voter) {
+            return Some(Reason::DuplicateId { addr });
         }
         if let Some(server) = held
             && let Some(shows) = server.starts

@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 
 use super::{
+    agreement::Agreement,
     forgetting::{ForgetRefused, Forgotten, LastLife},
+    knowledge::Words,
     operator::VouchRefused,
     record::FoundingRecord,
     situation::Situation,
@@ -39,15 +41,26 @@ pub(super) fn forgotten(
     record: &FoundingRecord,
     situation: &Situation,
 ) -> Result<Forgotten, ForgetRefused> {
+    let ids = record.reading().former_ids();
+    let id = ids.successor(id);
     if id == record.node_id() {
         return Err(ForgetRefused::Myself(id));
     }
     if situation.is_in_view(id) {
         return Err(ForgetRefused::Alive(situation.name_of(id)));
     }
-    if last.is_none() && !record.knowledge.speaks_of(id) {
+    let is_founder = || ids.foundings().values().any(|founding| founding.founder(id).is_some());
+    if last.is_none() && !record.knowledge.speaks_of(id) && !is_founder() {
         return Err(ForgetRefused::Unknown(id));
     }
     let counts = situation.counted().ids.contains_key(&id);
     Ok(Forgotten { id, last, report: record.knowledge.last_number(id), counts })
+}
+
+/// Withdraws `forget` for nodes that are alive again. Where directives are replicated, the node does that itself with a new report.
+pub(super) fn remember_the_living(agreement: &mut Agreement, situation: &Situation) {
+    if situation.config().words == Words::Here {
+        let forgotten = agreement.knowledge().forgotten();
+        forgotten.into_keys().filter(|id| situation.is_in_view(*id)).for_each(|id| agreement.remember(id));
+    }
 }

@@ -164,6 +164,27 @@ impl Founding {
         founding
     }
 
+    /// A configuration from a `record 1`, with the id that it was stored under.
+    pub(super) fn stored(
+        id: ClusterId,
+        ballot: Ballot,
+        founders: Vec<Founder>,
+        operator: Option<Override>,
+    ) -> Self {
+        Self { id, ballot, founders, operator }
+    }
+
+    /// True if it was proposed before nodes had keys.
+    pub fn is_legacy(&self) -> bool {
+        self.ballot.node.is_legacy()
+    }
+
+    /// Replaces the founders' ids. The cluster id and the ordinals are kept, so the result no longer matches its digest.
+    pub(super) fn renamed(mut self, rename: impl Fn(NodeId) -> NodeId) -> Self {
+        self.founders.iter_mut().for_each(|founder| founder.id = rename(founder.id));
+        self
+    }
+
     /// The digest of all of it, of which the id is the first half.
     pub fn digest(&self, name: &ClusterName) -> [u8; 32] {
         self.hash(name).finalize().into()
@@ -250,8 +271,10 @@ impl Founding {
             for overridden in &operator.overrides {
                 field(overridden.0.as_bytes());
             }
-            field(operator.by.to_string().as_bytes());
-            field(&operator.by.at_ms.to_be_bytes());
+            if !self.is_legacy() {
+                field(operator.by.to_string().as_bytes());
+                field(&operator.by.at_ms.to_be_bytes());
+            }
         }
         hash
     }

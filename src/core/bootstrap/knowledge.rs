@@ -12,6 +12,7 @@ use super::{
     certificate::Certificate,
     digest,
     founding::ClusterId,
+    legacy::origin,
     report::Report,
     speaker::Speaker,
     word::{Word, WordId},
@@ -136,6 +137,10 @@ impl Knowledge {
         })
     }
 
+    fn replicated_reports(&self) -> impl Iterator<Item = (&NodeId, &Signed<Report>)> {
+        self.reports.iter().filter(|(_, report)| origin::is_replicated(report))
+    }
+
     /// A number that differs wherever two nodes know different things; `None` if nothing is known. Words that count here alone
     /// are no knowledge for others.
     pub(super) fn digest(&self, words: Words) -> Option<u64> {
@@ -148,7 +153,7 @@ impl Knowledge {
             hash.update(bytes);
         };
         self.foundings.keys().for_each(|id| add(0, id.as_bytes()));
-        for (reporter, report) in &self.reports {
+        for (reporter, report) in self.replicated_reports() {
             add(1, reporter.as_bytes());
             add(2, &report.number.to_be_bytes());
         }
@@ -167,8 +172,8 @@ impl<C> Encode<C> for Knowledge {
     ) -> Result<(), minicbor::encode::Error<W::Error>> {
         e.map(4)?.u8(0)?.array(self.foundings.len() as u64)?;
         self.foundings.values().try_for_each(|founding| founding.encode(e, context))?;
-        e.u8(1)?.array(self.reports.len() as u64)?;
-        self.reports.values().try_for_each(|report| report.encode(e, context))?;
+        e.u8(1)?.array(self.replicated_reports().count() as u64)?;
+        self.replicated_reports().try_for_each(|(_, report)| report.encode(e, context))?;
         e.u8(2)?.array(self.retired.len() as u64)?;
         self.retired.values().try_for_each(|retirement| retirement.encode(e, context))?;
         e.u8(3)?.array(self.words.len() as u64)?;

@@ -1,6 +1,9 @@
 //! The clusters that stand, by what is known now: nothing here is kept, so that whatever is taken back is gone.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use super::{
     certificate::Certificate,
@@ -8,6 +11,7 @@ use super::{
     forgetting::Forgotten,
     founding::{ClusterId, Founding},
     knowledge::{Knowledge, Words},
+    legacy::origin::Origin,
     offer,
     reading::{IsAlive, Reading},
     report::{Generation, Heard},
@@ -30,7 +34,7 @@ pub(super) struct Standing<'a> {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Claimed<'a> {
     /// Its founding; `None` if it is only reported.
-    pub(super) founding: Option<&'a Founding>,
+    pub(super) founding: Option<Cow<'a, Founding>>,
     /// The nodes whose servers say that it exists.
     pub(super) by: BTreeSet<NodeId>,
 }
@@ -92,20 +96,25 @@ impl<'a> Standing<'a> {
         let mut clusters: BTreeMap<ClusterId, Claimed<'_>> = BTreeMap::new();
         let complete = |founding: &&Certificate| offer::is_complete(knowledge, founding);
         for founding in knowledge.foundings.values().filter(complete) {
-            clusters.entry(founding.id()).or_default().founding = Some(founding);
+            clusters.entry(founding.id()).or_default().founding =
+                Some(reading.former_ids().renamed(founding));
+        }
+        for (id, founding) in reading.former_ids().foundings() {
+            clusters.entry(id).or_default().founding = Some(Cow::Owned(founding));
         }
         for (reporter, report) in
             knowledge.reports.iter().filter(|(reporter, _)| !knowledge.is_gone(**reporter))
         {
-            for id in report.claims() {
+            for id in report.claims().chain(Origin::of(report).into_iter().flat_map(Origin::claims)) {
                 clusters.entry(id).or_default().by.insert(*reporter);
             }
         }
         // A word that another contradicts takes no cluster away.
         let is_ended = |id: &ClusterId| spoken.ended.contains(id) && !spoken.disputed.contains(id);
         clusters.retain(|id, claimed| {
-            let is_over = claimed.founding.is_some_and(|founding| is_over(reading, founding));
-            !is_ended(id) && !is_over && (held == Some(*id) || !is_overridden(reading, *id, claimed.founding))
+            let founding = claimed.founding.as_deref();
+            let is_over = founding.is_some_and(|founding| is_over(reading, founding));
+            !is_ended(id) && !is_over && (held == Some(*id) || !is_overridden(reading, *id, founding))
         });
         Self { reading, clusters, spoken }
     }
@@ -119,7 +128,7 @@ impl<'a> Standing<'a> {
 
     /// The cluster of this id, as it is known now.
     pub(super) fn cluster(&self, id: ClusterId, is_alive: IsAlive<'_>) -> Option<Cluster> {
-        let founding = self.clusters.get(&id)?.founding;
+        let founding = self.clusters.get(&id)?.founding.as_deref();
         let voting = self.reading.voting(id, founding, is_alive);
         let mut voters = match (voting.list, founding) {
             (Some(list), _) => list.group.voters.clone(),
@@ -127,7 +136,8 @@ impl<'a> Standing<'a> {
             (None, None) => Vec::new(),
         };
         for voter in &mut voters {
-            voter.id = voter.id.map(|voter| self.reading.seat(voter, id, is_alive));
+            voter.id =
+                voter.id.map(|voter| self.reading.seat(self.reading.former_ids().voter(voter), id, is_alive));
         }
         let index = voting.list.map_or(0, |list| list.group.index.value);
         Some(Cluster {
@@ -141,7 +151,7 @@ impl<'a> Standing<'a> {
 
     /// The two lists of voters of one version, if servers differ on them.
     pub(super) fn differing_lists(&self, id: ClusterId, is_alive: IsAlive<'_>) -> Option<[Vec<Voter>; 2]> {
-        let voting = self.reading.voting(id, self.clusters.get(&id)?.founding, is_alive);
+        let voting = self.reading.voting(id, self.clusters.get(&id)?.founding.as_deref(), is_alive);
         let (list, differs) = (voting.list?, voting.differs?);
         Some([list.group.voters.clone(), differs.group.voters.clone()])
     }
@@ -153,14 +163,18 @@ impl<'a> Standing<'a> {
         node: NodeId,
         is_alive: IsAlive<'_>,
     ) -> Option<Generation> {
-        let list = self.reading.voting(id, self.clusters.get(&id)?.founding, is_alive).list?;
-        let is_named = list.group.voters.iter().any(|voter| voter.id == Some(node));
+        let list = self.reading.voting(id, self.clusters.get(&id)?.founding.as_deref(), is_alive).list?;
+        let is_named = list
+            .group
+            .voters
+            .iter()
+            .any(|voter| voter.id.map(|id| self.reading.former_ids().successor(id)) == Some(node));
         is_named.then_some(list.group.generation)
     }
 
     /// The report whose list counts.
     pub(super) fn heard(&self, id: ClusterId, is_alive: IsAlive<'_>) -> Option<Heard> {
-        let founding = self.clusters.get(&id)?.founding;
+        let founding = self.clusters.get(&id)?.founding.as_deref();
         self.reading.voting(id, founding, is_alive).list.map(|list| list.heard)
     }
 
@@ -168,7 +182,7 @@ impl<'a> Standing<'a> {
     /// say in the cluster. Where strangers report, it is nobody if that leaves several.
     pub(super) fn holders(&self, id: ClusterId, is_alive: IsAlive<'_>) -> BTreeMap<ServerId, NodeId> {
         let Reading { knowledge, me, words } = self.reading;
-        let founding = self.clusters.get(&id).and_then(|claimed| claimed.founding);
+        let founding = self.clusters.get(&id).and_then(|claimed| claimed.founding.as_deref());
         let named = self.reading.with_a_say(id, founding, is_alive).unwrap_or_default();
         let mut beside: BTreeMap<&ServerId, Vec<NodeId>> = BTreeMap::new();
         for (reporter, report) in knowledge.reports.iter().filter(|(id, _)| !knowledge.is_gone(**id)) {
@@ -188,7 +202,7 @@ impl<'a> Standing<'a> {
 
     /// The founder whose seat `node` has: itself, or the one beside whose server's data it stands now.
     pub(super) fn founder_seat(&self, id: ClusterId, node: NodeId, is_alive: IsAlive<'_>) -> Option<NodeId> {
-        let founding = self.clusters.get(&id)?.founding?;
+        let founding = self.clusters.get(&id)?.founding.as_deref()?;
         founding.ids().find(|founder| self.reading.seat(*founder, id, is_alive) == node)
     }
 }
@@ -197,7 +211,7 @@ impl<'a> Standing<'a> {
 fn is_over(reading: Reading<'_>, founding: &Founding) -> bool {
     let named = reading.named(founding.id(), Some(founding), &|_| true);
     let lists = named.iter().filter(|counting| !counting.group.voters.is_empty());
-    let is_gone = |id: NodeId| reading.knowledge.is_gone(id);
+    let is_gone = |id: NodeId| reading.knowledge.is_gone(reading.former_ids().successor(id));
     match lists.max_by_key(|counting| (counting.group.generation, counting.group.index)) {
         Some(last) => last.group.voters.iter().all(|voter| voter.id.is_some_and(is_gone)),
         None => founding.ids().all(is_gone),

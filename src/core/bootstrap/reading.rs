@@ -1,13 +1,13 @@
 //! The knowledge of a node as it is read there: whose word on a cluster counts. Nothing here is kept, so that whatever is taken back is
 //! gone.
 
-use std::collections::BTreeSet;
+use std::{borrow::Cow, collections::BTreeSet};
 
 use super::{
-    certificate::Certificate,
     cluster::Voter,
     founding::{ClusterId, Founding},
     knowledge::{Knowledge, Words},
+    legacy::former_ids::FormerIds,
     report::{Generation, GroupReport, Heard, Holding, Report},
     server_id::ServerId,
 };
@@ -45,11 +45,24 @@ pub(super) struct Voting<'a> {
 }
 
 impl<'a> Reading<'a> {
+    pub(super) fn former_ids(self) -> FormerIds<'a> {
+        FormerIds { knowledge: self.knowledge, me: self.me, words: self.words }
+    }
+
+    /// The initial configuration of a cluster, certified or migrated.
+    fn founding(self, id: ClusterId) -> Option<Cow<'a, Founding>> {
+        match self.knowledge.foundings.get(&id) {
+            Some(certificate) => Some(self.former_ids().renamed(certificate)),
+            None => self.former_ids().foundings().remove(&id).map(Cow::Owned),
+        }
+    }
+
     /// The nodes that have a say in a cluster; `None` if everybody has. Those of a founded one are its founders, whoever stands on a
     /// list of theirs, and the agent that stands now beside the data of one of them. Nobody reports himself in.
     ///
     /// Agents beside such data have none where strangers report, as long as any of the others lives. There the first in a cluster that
-    /// no agent founded is this node, once its server has listed the voters.
+    /// no agent founded is this node, once its server has listed the voters. A migrated cluster is treated likewise, because all
+    /// its founders may have been replaced before they had keys.
     pub(super) fn with_a_say(
         self,
         id: ClusterId,
@@ -61,13 +74,19 @@ impl<'a> Reading<'a> {
             group.filter(|group| group.cluster_id == id).into_iter().flat_map(|group| &group.voters)
         };
         let first: BTreeSet<NodeId> = match founding {
-            Some(founding) => founding.ids().collect(),
-            None if self.words == Words::Here && lists(&self.me).next().is_some() => [self.me].into(),
-            None => return None,
+            Some(founding) if !founding.is_legacy() => founding.ids().collect(),
+            _ if self.words == Words::Everywhere => return None,
+            _ if lists(&self.me).next().is_some() => [self.me].into(),
+            _ => founding.filter(|founding| founding.founder(self.me).is_some())?.ids().collect(),
         };
         let spread = |mut named: BTreeSet<NodeId>, inherits: bool| loop {
             let before = named.len();
-            let voters = named.iter().flat_map(lists).filter_map(|voter| voter.id);
+            let listed: BTreeSet<NodeId> =
+                named.iter().flat_map(lists).filter_map(|voter| voter.id).collect();
+            // Going by reporter bounds the work, however many former ids the lists contain.
+            let (ids, reporters) = (self.former_ids(), self.knowledge.reports.keys());
+            let formers = reporters.filter_map(|id| ids.former(*id)).filter(|former| listed.contains(former));
+            let voters = formers.map(|former| ids.successor(former)).chain(listed.iter().copied());
             let seats = named.iter().filter(|_| inherits).flat_map(|seat| self.same_server(*seat, id));
             let more: Vec<NodeId> = voters.chain(seats).collect();
             named.extend(more);
@@ -119,15 +138,17 @@ impl<'a> Reading<'a> {
         reports
     }
 
-    /// The other nodes beside the data of the same server of this cluster.
+    /// The other nodes beside the data of the same server of this cluster, or with the same former id.
     fn same_server(self, node: NodeId, cluster_id: ClusterId) -> impl Iterator<Item = NodeId> {
         let reports = &self.knowledge.reports;
         let holding =
             move |report: &Report| report.holds.clone().filter(|holding| holding.cluster_id == cluster_id);
         let held = reports.get(&node).and_then(|report| holding(report));
+        let former = self.former_ids().former(node);
         let others = reports.iter().filter(move |(other, report)| {
             let same = |held: &Holding| holding(report).is_some_and(|it| it.is_of_the_same_server(held));
-            **other != node && held.as_ref().is_some_and(same)
+            let is_namesake = former.is_some() && self.former_ids().former(**other) == former;
+            **other != node && (held.as_ref().is_some_and(same) || is_namesake)
         });
         others.map(|(other, _)| *other)
     }
@@ -141,9 +162,9 @@ impl<'a> Reading<'a> {
     ) -> Voting<'a> {
         let counting = self.counting(id, founding, is_alive);
         let established = founding.is_none() || !counting.is_empty();
-        let lists = counting
-            .iter()
-            .filter(|list| !list.group.voters.is_empty() && !list.is_refuted(&counting, is_alive));
+        let lists = counting.iter().filter(|list| {
+            !list.group.voters.is_empty() && !list.is_refuted(&counting, self.former_ids(), is_alive)
+        });
         let mut lists: Vec<Counting<'_>> = lists.copied().collect();
         lists.sort_by_key(|list| std::cmp::Reverse((list.group.index, list.heard)));
         let list = lists.first().copied();
@@ -151,7 +172,7 @@ impl<'a> Reading<'a> {
             let rival = |other: &&Counting<'_>| {
                 let is_equal = other.group.index == top.group.index
                     || other.group.generation.named != top.group.generation.named;
-                is_equal && !other.group.names_the_same(top.group)
+                is_equal && !self.former_ids().same_voters(other.group, top.group)
             };
             lists.iter().find(rival).copied()
         });
@@ -166,10 +187,7 @@ impl<'a> Reading<'a> {
 
     /// The last words of all whose numbers count for this cluster, also of those that are gone. No stranger uses up a number space.
     fn counted(self, id: ClusterId) -> impl Iterator<Item = &'a Signed<Report>> {
-        let named = || {
-            let founding = self.knowledge.foundings.get(&id).map(Certificate::founding);
-            self.with_a_say(id, founding, &|_| true)
-        };
+        let named = || self.with_a_say(id, self.founding(id).as_deref(), &|_| true);
         let named = if self.words == Words::Here { named() } else { None };
         self.reports_by(named).map(|(_, report)| report)
     }
@@ -189,7 +207,7 @@ impl<'a> Reading<'a> {
 
     /// The highest number that was ever given to a member of this cluster.
     pub(super) fn highest_number(self, id: ClusterId) -> u16 {
-        let founders = self.knowledge.foundings.get(&id).map_or(0, |founding| founding.founders().len());
+        let founders = self.founding(id).map_or(0, |founding| founding.founders().len());
         let shown = self.groups(id).flat_map(|group| {
             group.voters.iter().filter_map(|voter| voter.ordinal).chain(group.highest_number)
         });
@@ -209,25 +227,29 @@ impl<'a> Reading<'a> {
 
     /// True if a report of this node about a founded cluster counts.
     pub(super) fn may_report(self, id: ClusterId, is_alive: IsAlive<'_>) -> bool {
-        let founding = self.knowledge.foundings.get(&id).map(Certificate::founding);
-        self.with_a_say(id, founding, is_alive).is_none_or(|named| named.contains(&self.me))
+        self.with_a_say(id, self.founding(id).as_deref(), is_alive)
+            .is_none_or(|named| named.contains(&self.me))
     }
 }
 
 impl Counting<'_> {
     /// True if a majority of the voters that a list names say otherwise at a lower version, though they have heard of it: a list
     /// that was committed is known to a majority of itself.
-    fn is_refuted(&self, counting: &[Counting<'_>], is_alive: IsAlive<'_>) -> bool {
+    fn is_refuted(&self, counting: &[Counting<'_>], ids: FormerIds<'_>, is_alive: IsAlive<'_>) -> bool {
         let is_denial = |other: &&Counting<'_>| {
             let is_of_this =
                 |heard: Heard| heard.reporter == self.heard.reporter && heard.number >= self.heard.number;
             other.group.index < self.group.index
                 && other.group.heard.is_some_and(is_of_this)
                 && !other.group.voters.is_empty()
-                && !other.group.names_the_same(self.group)
+                && !ids.same_voters(other.group, self.group)
         };
-        let deniers: Vec<_> = counting.iter().filter(is_denial).map(|other| other.heard.reporter).collect();
-        let denies = |voter: &&Voter| voter.id.is_some_and(|id| deniers.contains(&id) && is_alive(id));
+        let deniers = counting.iter().filter(is_denial).map(|other| other.heard.reporter);
+        let deniers: Vec<_> = deniers.map(|id| (id, ids.former(id))).collect();
+        let denies = |voter: &&Voter| {
+            let is_voter = |id, former: Option<_>| voter.id.is_some_and(|it| it == id || Some(it) == former);
+            deniers.iter().any(|(id, former)| is_voter(*id, *former) && is_alive(*id))
+        };
         self.group.voters.iter().filter(denies).count() > self.group.voters.len() / 2
     }
 }

@@ -11,6 +11,7 @@ use super::{
     founding::{ClusterId, Founding},
     knowledge::{Knowledge, Retirement, Words},
     known::Standing,
+    legacy::origin::{self, Origin},
     notes::Notes,
     offer,
     reading::Reading,
@@ -71,7 +72,8 @@ impl Shelf {
     fn is_without(&self, me: NodeId) -> bool {
         let Self { promised, accepted, knowledge, notes } = self;
         let is_silent = knowledge.reports.get(&me).is_none_or(|report| {
-            report.holds.is_none() && report.group.is_none() && report.consents.is_empty()
+            let knew_cluster = Origin::of(report).is_some_and(|origin| origin.claims().next().is_some());
+            report.holds.is_none() && report.group.is_none() && report.consents.is_empty() && !knew_cluster
         });
         let founders = knowledge.foundings.values().flat_map(|founding| founding.ids());
         let lists = knowledge.reports.values().filter_map(|report| report.group.as_ref());
@@ -158,6 +160,11 @@ impl FoundingRecord {
     /// This agent's id.
     pub fn node_id(&self) -> NodeId {
         self.key.id()
+    }
+
+    /// The id that this node had before it was migrated from `record 1`.
+    pub(crate) fn former_id(&self) -> Option<NodeId> {
+        Some(self.reading().former_ids().own()?.former_id)
     }
 
     /// Lays away what belongs to another name than `name`, and takes out what belongs to it. What belongs to no name yet belongs
@@ -291,15 +298,32 @@ impl FoundingRecord {
 
     /// Changes the report of this node. It gets the next number if that changes anything.
     pub(super) fn report(&mut self, change: impl FnOnce(&mut Report)) {
-        let Some(name) = &self.cluster_name else { return };
+        let Some(name) = self.cluster_name.clone() else { return };
         let before = self.own_report().cloned().unwrap_or_default();
         let mut report = before.clone();
         change(&mut report);
         if report != before {
             report.number += 1;
-            let report = Signed::new(&self.key, name, report);
-            self.knowledge.reports.insert(self.node_id(), report);
+            self.store_report(&name, report, |origin| origin.is_local = false);
         }
+    }
+
+    /// Signs and stores this node's report. The origin of a migrated node is carried over, after `change`.
+    pub(super) fn store_report(
+        &mut self,
+        name: &ClusterName,
+        report: Report,
+        change: impl FnOnce(&mut Origin),
+    ) {
+        let before = self.knowledge.reports.get(&self.node_id());
+        let signed = match before.and_then(Origin::of) {
+            Some(mut origin) => {
+                change(&mut origin);
+                origin.sign(before.and_then(origin::founding).as_ref(), &self.key, name, report)
+            }
+            None => Signed::new(&self.key, name, report),
+        };
+        self.knowledge.reports.insert(self.node_id(), signed);
     }
 }
 

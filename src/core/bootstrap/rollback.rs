@@ -203,7 +203,8 @@ pub(super) fn agent_of(voter: &Voter, cluster: &Cluster, situation: &Situation) 
         });
         agents.find(|agent| !cluster.has_voter(agent.id)).map(|agent| agent.id)
     };
-    voter.id.filter(|id| situation.is_alive(*id)).or_else(successor).or(voter.id)
+    // An agent that is known only by its former id has not migrated, so it has no reports to remember.
+    voter.id.filter(|id| situation.is_alive(*id)).or_else(successor).or(voter.id.filter(|id| !id.is_legacy()))
 }
 
 /// True if answers could show that the local server must not start.

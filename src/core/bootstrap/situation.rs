@@ -20,6 +20,7 @@ use super::{
     reason::Reason,
     server::{EstablishedReport, ServerReport},
     sightings::{Attestation, Sighting, Sightings},
+    terms::Terms,
     word::{Gone, Spoken},
 };
 use crate::node::{Endpoints, NodeId, Role};
@@ -89,6 +90,10 @@ impl Situation {
 
     pub(super) fn config(&self) -> &Config {
         &self.config
+    }
+
+    pub(super) fn set_terms(&mut self, terms: Option<Terms>) {
+        self.config.terms = terms;
     }
 
     pub(super) fn announce(&mut self, endpoints: Endpoints, zone: Option<String>) {
@@ -173,8 +178,7 @@ impl Situation {
         if id == self.founder.id {
             return self.founder.name.to_string();
         }
-        let name = self.sightings.nodes.get(&id).map(|node| node.founder.name.to_string());
-        name.unwrap_or_else(|| id.to_string())
+        self.sightings.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.founder.name.to_string())
     }
 
     /// The cluster that the server reported last, if it is not the one that is known here.

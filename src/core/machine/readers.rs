@@ -4,10 +4,10 @@ use std::{sync::Arc, time::Instant};
 
 use super::{Machine, councils, zone_of};
 use crate::{
-    bootstrap::Certificate,
+    bootstrap::{Certificate, Terms},
     council::Account,
     gossip::MetadataTooLarge,
-    membership::{FoundingNews, Metadata},
+    membership::{FoundingNews, Metadata, former_id},
     node::{Endpoints, Tags},
     quorum::Quorum,
 };
@@ -43,13 +43,15 @@ impl Machine {
             established: cluster.is_some_and(|cluster| cluster.established),
             attestation: self.bootstrap.attestation(),
             server_up: self.server.is_up(now),
-            named: self.named,
+            named: self.bootstrap.config().terms.as_ref().and_then(Terms::named_digest),
             knowledge: self.bootstrap.knowledge(),
             may_vote: self.bootstrap.may_vote(),
             has_voted: self.bootstrap.has_voted(),
         };
-        if self.gossip.own_metadata().founding != news {
-            let metadata = Metadata { founding: news, ..self.gossip.own_metadata().clone() };
+        let own = self.gossip.own_metadata();
+        if own.founding != news || self.former_id.is_some() && former_id::lacks_tag(&own.tags) {
+            let mut metadata = Metadata { founding: news, ..self.gossip.own_metadata().clone() };
+            former_id::add_tag(&mut metadata.tags, self.former_id);
             if let Err(error) = self.gossip.set_metadata(metadata, now) {
                 tracing::error!(%error, "what is known of the cluster cannot be told");
             }
@@ -63,9 +65,10 @@ impl Machine {
     pub fn announce(
         &mut self,
         endpoints: Endpoints,
-        tags: Tags,
+        mut tags: Tags,
         now: Instant,
     ) -> Result<(), MetadataTooLarge> {
+        former_id::add_tag(&mut tags, self.former_id);
         let own = self.gossip.own_metadata();
         if own.endpoints == endpoints && own.tags == tags {
             return Ok(());

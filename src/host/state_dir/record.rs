@@ -5,8 +5,10 @@ use sha2::{Digest as _, Sha256};
 
 /// The first words of every record.
 pub(super) const FORMAT: &str = "chronik-agent keyed record 1 sha256 ";
+/// The header of the format without node keys, which is migrated at startup.
+pub(super) const RECORD_1: &str = "chronik-agent record 1 sha256 ";
 /// The first words of records of former formats.
-const FORMER: [&str; 2] = ["chronik-agent record 1 sha256 ", "chronik-agent record 2 sha256 "];
+const FORMER: [&str; 2] = [RECORD_1, "chronik-agent record 2 sha256 "];
 
 pub(super) fn checksum(json: &[u8]) -> String {
     Sha256::digest(json).iter().map(|byte| format!("{byte:02x}")).collect()

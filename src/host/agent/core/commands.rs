@@ -6,9 +6,10 @@ use tokio::sync::watch;
 
 use super::Core;
 use crate::{
-    bootstrap::{DataLoss, NodeRecord, ResetRefused, Speaker, SpeakerName},
+    bootstrap::{DataLoss, Gone, NodeRecord, ResetRefused, Speaker, SpeakerName},
     handle::{Command, ConfigureCommand, JoinOutcome, NotDone, Reply, Verdict},
     machine::zone_of,
+    membership::former_id,
     node::{NodeId, PersonName},
     servers::{LocalServerState, ServerHealth},
     snapshot::{Clock, Versions},
@@ -103,15 +104,17 @@ impl Core {
             }
             Command::Vouch { gone, by, reply } => {
                 let by = self.speaker(by, now);
+                let gone = if let Gone::Id(id) = gone { Gone::Id(self.current_id(id)) } else { gone };
                 let vouched = self.machine.bootstrap().vouch(gone, by, now);
                 self.replies.await_disk(reply, vouched);
             }
             Command::Forget { id, by, reply } => {
-                let forgotten = self.machine.forget(id, self.speaker(by, now), now);
+                let forgotten = self.machine.forget(self.current_id(id), self.speaker(by, now), now);
                 self.replies.await_disk(reply, forgotten);
             }
             Command::Override { founders, data_loss, by, reply } => {
                 let by = self.speaker(by, now);
+                let founders = founders.into_iter().map(|id| self.current_id(id)).collect();
                 let cluster = self.machine.bootstrap().override_founders(&founders, data_loss, by, now);
                 self.replies.await_disk(reply, cluster);
             }
@@ -123,6 +126,11 @@ impl Core {
                 self.talks.take(command, &mut self.machine, &mut self.replies, now);
             }
         }
+    }
+
+    /// Translates the former id of a migrated member.
+    fn current_id(&self, id: NodeId) -> NodeId {
+        former_id::resolve(self.machine.membership(), id)
     }
 
     /// The person who says something now.

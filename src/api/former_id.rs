@@ -1,0 +1,23 @@
+//! Former ids of migrated nodes in responses.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Members, Myself};
+use crate::{membership::former_id, node::NodeId};
+
+/// `GET /v1/self`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Myself")]
+pub(crate) struct SelfResponse {
+    #[serde(flatten)]
+    pub(crate) myself: Myself,
+    /// The id that this agent had before its state was migrated; absent if it never had another.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) former_id: Option<NodeId>,
+}
+
+/// The id of the member that had `id` before its migration, or else `id` itself.
+pub(crate) fn resolve(members: &Members, id: NodeId) -> NodeId {
+    former_id::resolve_among(members.members.iter().map(|it| (it.id, &it.tags, it.status.is_active())), id)
+}

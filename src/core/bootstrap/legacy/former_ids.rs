@@ -1,0 +1,112 @@
+//! Translates former node ids, using the origins in the known reports.
+
+use std::{borrow::Cow, collections::BTreeMap};
+
+use super::origin::{self, Origin};
+use crate::{
+    bootstrap::{
+        cluster::Voter,
+        founding::{ClusterId, Founding},
+        knowledge::{Knowledge, MAX_FOUNDINGS, Words},
+        report::GroupReport,
+    },
+    node::NodeId,
+};
+
+/// One node's view of former ids.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::bootstrap) struct FormerIds<'a> {
+    pub knowledge: &'a Knowledge,
+    pub me: NodeId,
+    pub words: Words,
+}
+
+impl<'a> FormerIds<'a> {
+    /// The origin of this node, if it was migrated.
+    pub(in crate::bootstrap) fn own(self) -> Option<Origin> {
+        Origin::of(self.knowledge.reports.get(&self.me)?)
+    }
+
+    /// The former id of a node; a former id is its own. Without a gossip key any host can claim a former id, so `forget` withdraws it.
+    pub(in crate::bootstrap) fn former(self, id: NodeId) -> Option<NodeId> {
+        let former =
+            if id.is_legacy() { id } else { Origin::of(self.knowledge.reports.get(&id)?)?.former_id };
+        let is_withdrawn = self.words == Words::Here && id != self.me && self.knowledge.is_forgotten(former);
+        (!is_withdrawn).then_some(former)
+    }
+
+    /// The nodes that claim a former id. There are several if a state directory was copied, or restored and migrated again.
+    pub(in crate::bootstrap) fn claimants(self, former: NodeId) -> impl Iterator<Item = NodeId> + 'a {
+        self.knowledge.reports.keys().copied().filter(move |id| self.former(*id) == Some(former))
+    }
+
+    /// The new id for a former id. Any other id is returned unchanged, as is a former id that no node or several nodes claim.
+    /// This node always keeps its own.
+    pub(in crate::bootstrap) fn successor(self, id: NodeId) -> NodeId {
+        if !id.is_legacy() {
+            return id;
+        }
+        let mut claimants: Vec<NodeId> = self.claimants(id).collect();
+        if claimants.contains(&self.me) {
+            return self.me;
+        }
+        if claimants.len() > 1 {
+            claimants.retain(|id| !self.knowledge.is_gone(*id));
+        }
+        if let [only] = claimants[..] { only } else { id }
+    }
+
+    /// The node that an entry in a voter list refers to. Another claimant of this node's former id cannot take its place.
+    pub(in crate::bootstrap) fn voter(self, id: NodeId) -> NodeId {
+        let is_mine = self.own().is_some_and(|own| self.former(id) == Some(own.former_id));
+        if is_mine { self.me } else { self.successor(id) }
+    }
+
+    /// True if two lists have the same voters, whether they use former ids or new ones.
+    pub(in crate::bootstrap) fn same_voters(self, one: &GroupReport, other: &GroupReport) -> bool {
+        let by_former_id = |group: &GroupReport| {
+            let rename = |voter: &Voter| Voter {
+                id: voter.id.map(|id| self.former(id).unwrap_or(id)),
+                ..voter.clone()
+            };
+            GroupReport { voters: group.voters.iter().map(rename).collect(), ..*group }
+        };
+        one.names_the_same(other) || by_former_id(one).names_the_same(&by_former_id(other))
+    }
+
+    /// An initial configuration with the new ids of its founders.
+    pub(in crate::bootstrap) fn renamed(self, founding: &'a Founding) -> Cow<'a, Founding> {
+        if founding.is_legacy() {
+            Cow::Owned(founding.clone().renamed(|id| self.successor(id)))
+        } else {
+            Cow::Borrowed(founding)
+        }
+    }
+
+    /// The initial configurations that migrated nodes knew and that have no certificate, with the new ids of their founders. Like a
+    /// certified one, such a configuration remains in effect after its reporter is gone.
+    pub(in crate::bootstrap) fn foundings(self) -> BTreeMap<ClusterId, Founding> {
+        let Knowledge { reports, foundings: certified, .. } = self.knowledge;
+        let (mut found, mut budget) = (BTreeMap::new(), MAX_FOUNDINGS);
+        for report in reports.get(&self.me).into_iter().chain(reports.values()) {
+            let id = Origin::of(report).and_then(|origin| origin.cluster_id);
+            let Some(id) =
+                id.filter(|id| budget > 0 && !certified.contains_key(id) && !found.contains_key(id))
+            else {
+                continue;
+            };
+            budget -= 1;
+            // The digest covers the cluster name, which `record 1` did not store and which may have changed.
+            let is_valid = |founding: &Founding| {
+                founding.id() == id
+                    && founding.is_legacy()
+                    && founding.ids().all(NodeId::is_legacy)
+                    && (report.signer() == self.me || founding.is_genuine(report.cluster()))
+            };
+            if let Some(founding) = origin::founding(report).filter(is_valid) {
+                found.insert(id, founding.renamed(|id| self.successor(id)));
+            }
+        }
+        found
+    }
+}

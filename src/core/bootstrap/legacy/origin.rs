@@ -1,0 +1,89 @@
+//! The fields that a migrated node adds to its signed report.
+//!
+//! Agents that do not know these fields skip them, but store and relay the signed bytes unchanged. Neither the state format nor
+//! the wire format needs a new version for them.
+
+use minicbor::{Decode, Decoder, Encode, Encoder};
+
+use crate::{
+    bootstrap::{
+        cbor,
+        founding::{ClusterId, Founding},
+        report::Report,
+    },
+    node::{ClusterName, NodeId},
+    signing::{NodeKey, Signed},
+};
+
+/// Key of the [`Origin`] in a report. It is the first entry of the map, so that a report without one costs nothing to check.
+const ORIGIN: u8 = 16;
+/// Key of the initial configuration, which is the second entry.
+const FOUNDING: u8 = 17;
+
+/// The identity that a node had before the migration, and the clusters that it knew.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub(in crate::bootstrap) struct Origin {
+    #[cbor(n(0), with = "cbor::node_id")]
+    pub former_id: NodeId,
+    /// Its cluster, unless the rest of the report says all that is known about it.
+    #[n(1)]
+    pub cluster_id: Option<ClusterId>,
+    /// A second cluster with the same name.
+    #[n(2)]
+    pub rival: Option<ClusterId>,
+    /// True if the report is not replicated. There may be more observers than there is room for reports.
+    #[n(3)]
+    pub is_local: bool,
+}
+
+impl Origin {
+    /// The origin in a report. A node cannot claim an id that is derived from a key.
+    pub(in crate::bootstrap) fn of(report: &Signed<Report>) -> Option<Self> {
+        let origin: Self = after_key(report)?.decode().ok()?;
+        origin.former_id.is_legacy().then_some(origin)
+    }
+
+    /// The clusters that the node knew to exist.
+    pub(in crate::bootstrap) fn claims(self) -> impl Iterator<Item = ClusterId> {
+        self.cluster_id.into_iter().chain(self.rival)
+    }
+
+    /// Signs a report together with this origin and the initial configuration of its cluster.
+    pub(in crate::bootstrap) fn sign(
+        self,
+        founding: Option<&Founding>,
+        key: &NodeKey,
+        name: &ClusterName,
+        report: Report,
+    ) -> Signed<Report> {
+        let plain = minicbor::to_vec(&report).expect("writing to a vector cannot fail");
+        let mut fields = Decoder::new(&plain);
+        let count = fields.map().ok().flatten().expect("a report is a map with a length");
+        let mut bytes = Vec::new();
+        Encoder::new(&mut bytes)
+            .map(count + 2)
+            .and_then(|map| map.u8(ORIGIN)?.encode(self)?.u8(FOUNDING)?.encode(founding)?.ok())
+            .expect("writing to a vector cannot fail");
+        bytes.extend(&plain[fields.position()..]);
+        Signed::encoded(key, name, report, bytes)
+    }
+}
+
+/// The initial configuration in a report, as the node stored it. Its digest is not checked.
+pub(in crate::bootstrap) fn founding(report: &Signed<Report>) -> Option<Founding> {
+    let mut fields = after_key(report)?;
+    fields.skip().ok()?;
+    (fields.u8().ok()? == FOUNDING).then(|| fields.decode().ok())?
+}
+
+/// True if other nodes are sent this report.
+pub(in crate::bootstrap) fn is_replicated(report: &Signed<Report>) -> bool {
+    Origin::of(report).is_none_or(|origin| !origin.is_local)
+}
+
+fn after_key(report: &Signed<Report>) -> Option<Decoder<'_>> {
+    let mut fields = Decoder::new(report.bytes());
+    fields.map().ok()?;
+    (fields.u8().ok()? == ORIGIN).then_some(fields)
+}

@@ -1,0 +1,154 @@
+//! The `record 1` schema, and its conversion to the current record.
+
+use std::collections::BTreeSet;
+
+use serde::Deserialize;
+use uuid::Uuid;
+
+use super::origin::Origin;
+use crate::{
+    bootstrap::{
+        ballot::Ballot,
+        cluster::{Cluster, Voter},
+        founding::{ClusterId, Founder, Founding, Override},
+        notes::{Notes, Told},
+        record::{Accepted, FoundingRecord, NodeRecord},
+        report::{Generation, GroupReport, ListIndex, Report},
+        server_id::ServerId,
+    },
+    node::{ClusterName, Endpoints, Epoch, NodeId, Role, check_endpoint},
+    signing::NodeKey,
+};
+
+/// A node's persistent state in the `record 1` format.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LegacyRecord {
+    epoch: Epoch,
+    founding: State,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct State {
+    node_id: NodeId,
+    promised: Option<Ballot>,
+    accepted: Option<Accepted>,
+    cluster: Option<StoredCluster>,
+    /// A second cluster with the same name.
+    rival: Option<ClusterId>,
+    claim: Option<Claim>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StoredCluster {
+    id: ClusterId,
+    /// `None` if the cluster existed before its agents.
+    founding: Option<StoredFounding>,
+    voters: Vec<Voter>,
+    config_index: u64,
+    established: bool,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StoredFounding {
+    id: ClusterId,
+    ballot: Ballot,
+    founders: Vec<Founder>,
+    operator: Option<StoredOverride>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StoredOverride {
+    overrides: BTreeSet<ClusterId>,
+}
+
+/// The server that was told to initialise.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Claim {
+    cluster_id: ClusterId,
+    server_id: ServerId,
+}
+
+impl LegacyRecord {
+    /// The id that the node had.
+    pub fn node_id(&self) -> NodeId {
+        self.founding.node_id
+    }
+
+    /// Converts the record for a node with a new, random `key`. The other arguments are the node's configuration, which the format
+    /// did not store.
+    pub fn migrate(self, key: NodeKey, name: &ClusterName, role: Role, endpoints: &Endpoints) -> NodeRecord {
+        let State { node_id: former_id, promised, accepted, cluster, rival, claim } = self.founding;
+        let cluster = cluster.map(Cluster::from);
+        let is_voter = cluster.iter().flat_map(|it| &it.voters).any(|voter| voter.is(former_id, endpoints));
+        let has_seat = is_voter || cluster.as_ref().is_some_and(|cluster| cluster.has_founder(former_id));
+        // A list would make this cluster the node's own, and so end a conflict in which a non-member has to wait.
+        let is_listed = |cluster: &&Cluster| cluster.established && (has_seat || rival.is_none());
+        let group = cluster.as_ref().filter(is_listed).map(group);
+        let founding = cluster.as_ref().and_then(|cluster| cluster.founding.as_ref());
+        let origin = Origin {
+            former_id,
+            cluster_id: cluster.as_ref().map(|it| it.id).filter(|_| founding.is_some() || group.is_none()),
+            rival,
+            is_local: role == Role::Observer && !has_seat,
+        };
+        let report = origin.sign(founding, &key, name, Report { number: 1, group, ..Report::default() });
+        let mut record = FoundingRecord {
+            cluster_name: Some(name.clone()),
+            promised,
+            accepted,
+            notes: cluster.as_ref().map(|cluster| notes(cluster, claim, is_voter, has_seat)),
+            ..FoundingRecord::blank(key)
+        };
+        record.knowledge.reports.insert(record.node_id(), report);
+        NodeRecord { epoch: self.epoch, founding: record }
+    }
+}
+
+impl From<StoredCluster> for Cluster {
+    fn from(StoredCluster { id, founding, voters, config_index, established }: StoredCluster) -> Self {
+        let founding = founding.map(|StoredFounding { id, ballot, founders, operator }| {
+            let operator = operator.map(|it| Override { overrides: it.overrides, ..Override::default() });
+            Founding::stored(id, ballot, founders, operator)
+        });
+        Self { id, founding, voters, config_index, established }
+    }
+}
+
+/// The stored voter list, as a report of the local server.
+fn group(cluster: &Cluster) -> GroupReport {
+    // At index 0 the list is usually just the founders, and any list that a server reports must take precedence over that.
+    let founders = cluster.founding.clone().map(Cluster::founded).map(|it| it.voters).unwrap_or_default();
+    let is_given = cluster.config_index > 0 || cluster.voters != founders;
+    let mut voters = cluster.voters.clone();
+    // Reported endpoints were not validated, and a report with an invalid one cannot be decoded.
+    voters.iter_mut().for_each(|voter| voter.endpoints.retain(|_, addr| check_endpoint(addr).is_ok()));
+    GroupReport {
+        cluster_id: cluster.id,
+        index: ListIndex { is_given, value: cluster.config_index },
+        voters,
+        heard: None,
+        generation: Generation::default(),
+        highest_number: None,
+    }
+}
+
+/// The format did not record whether the server was started, so it counts as started wherever the record suggests it.
+fn notes(cluster: &Cluster, claim: Option<Claim>, is_voter: bool, has_seat: bool) -> Notes {
+    let server_id = claim.filter(|claim| claim.cluster_id == cluster.id).map(|claim| claim.server_id);
+    // `exec` named servers by a UUID in a hidden file, which survives `rm -r DIR/*`. Other ids are lost with the data.
+    let was_launched = server_id.as_ref().is_some_and(|id| Uuid::parse_str(&id.to_string()).is_ok());
+    Notes {
+        told: server_id.map_or(Told::Nobody, Told::Server),
+        begun: was_launched || cluster.established && is_voter,
+        named: is_voter,
+        // A server that was told to join may have done so without any list showing it.
+        newcomer: !has_seat,
+        ..Notes::new(cluster.id)
+    }
+}

@@ -1,0 +1,71 @@
+//! The `former_id` tag, under which a migrated node publishes its id from before node keys, and lookups by that id.
+
+use super::Membership;
+use crate::node::{MAX_TAGS, NodeId, Tags};
+
+const TAG: &str = "former_id";
+
+/// The former id in a member's tags.
+pub fn of(tags: &Tags) -> Option<NodeId> {
+    let (_, value) = tags.iter().find(|(key, _)| key.as_str() == TAG)?;
+    value.parse().ok().filter(|id: &NodeId| id.is_legacy())
+}
+
+/// The id of the member that had `id` before its migration, or else `id` itself. Each member is given by its id, its tags and whether
+/// it is active. If several had the id, the only active one is meant.
+pub fn resolve_among<'a>(members: impl Iterator<Item = (NodeId, &'a Tags, bool)>, id: NodeId) -> NodeId {
+    let mut found: Vec<_> = members.filter(|(_, tags, _)| id.is_legacy() && of(tags) == Some(id)).collect();
+    if found.len() > 1 {
+        found.retain(|(.., is_active)| *is_active);
+    }
+    if let [(only, ..)] = found[..] { only } else { id }
+}
+
+/// Calls [`resolve_among`] with all members.
+pub fn resolve(membership: &Membership, id: NodeId) -> NodeId {
+    resolve_among(membership.members.values().map(|it| (it.id, &it.tags, it.status.is_active())), id)
+}
+
+/// Calls [`resolve`] for an argument that may be an id or a name.
+pub fn resolve_text(membership: &Membership, text: &str) -> String {
+    text.parse().map_or_else(|_| text.to_owned(), |id| resolve(membership, id).to_string())
+}
+
+/// True if the tag is missing and there is room for it.
+pub(crate) fn lacks_tag(tags: &Tags) -> bool {
+    tags.len() < MAX_TAGS && tags.keys().all(|key| key.as_str() != TAG)
+}
+
+/// Adds the tag for a migrated node.
+pub(crate) fn add_tag(tags: &mut Tags, former_id: Option<NodeId>) {
+    if let (Some(id), Ok(key)) = (former_id.filter(|_| lacks_tag(tags)), TAG.parse()) {
+        tags.insert(key, id.to_string());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::signing::fixture::key;
+
+    #[test]
+    fn a_former_id_resolves_only_if_it_is_unambiguous() {
+        let former: NodeId = "0191b3a0-0000-7000-8000-000000000001".parse().unwrap();
+        let [one, other] = [1, 2].map(|number| key(number).id());
+        let tagged = |id| {
+            let mut tags = Tags::new();
+            add_tag(&mut tags, Some(id));
+            tags
+        };
+        let tags = tagged(former);
+        let resolved = |members: &[(NodeId, bool)]| {
+            resolve_among(members.iter().map(|(id, is_active)| (*id, &tags, *is_active)), former)
+        };
+        assert_eq!(resolved(&[]), former);
+        assert_eq!(resolved(&[(one, false)]), one);
+        assert_eq!(resolved(&[(one, false), (other, true)]), other);
+        assert_eq!(resolved(&[(one, true), (other, true)]), former);
+        let claims_key_id = tagged(one);
+        assert_eq!(resolve_among([(other, &claims_key_id, true)].into_iter(), one), one);
+    }
+}
