@@ -404,8 +404,7 @@ fn a_comment_begins_with_its_noun() {
 
 #[test]
 fn a_file_is_read_in_a_sitting() {
-    let files = without_compat(without_test_modules(files(".rs")));
-    let files = files.into_iter().filter(|(path, _)| is_source(path));
+    let files = without_test_modules(files(".rs")).into_iter().filter(|(path, _)| is_source(path));
     let most = |path: &str| if ONE_TYPE.contains(&path) { MAX_LINES_OF_A_TYPE } else { MAX_LINES };
     let found = files.filter(|(path, text)| is_longer(text, most(path)));
     none(found.map(|(path, _)| path).collect(), "a file has 400 lines at most, without its tests");
