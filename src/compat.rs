@@ -13,20 +13,6 @@ use crate::{
     config::{Config, ConfigError, Draft, Host, LogFormat, Options, Profile, sources::Sources},
 };
 
-pub(crate) mod api_founding {
-    use serde::{Deserialize, Serialize};
-
-    /// The former type of `forgotten` in the response to a reset.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-    #[serde(rename_all = "lowercase")]
-    pub enum Forgotten {
-        /// A second cluster of the same name was forgotten.
-        Rival,
-        /// The agent restarts as a new node.
-        Everything,
-    }
-}
-
 pub(crate) mod config_flags {
     pub use crate::config::{Options, variable};
 }
