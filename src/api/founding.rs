@@ -11,7 +11,6 @@ use crate::{
     node::{Endpoints, NodeId, NodeName},
 };
 
-
 /// `GET /v1/bootstrap`: exactly one decision. `PUT /v1/server` and `PUT /v1/bootstrap/established` answer with it too.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Bootstrap {

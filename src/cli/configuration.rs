@@ -213,7 +213,7 @@ impl Configuration {
         let is_stale = self.rewrite || template.is_fresh() || filler.recovers() && template.tells_recovery();
         let is_kept = has_data && !is_stale && path.exists();
         let text = if is_kept {
-            let kept = String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned();
+            let kept = file::read_previous(path);
             if filled.is_ok_and(|text| text != kept) {
                 let path = path.display();
                 notes.push(format!("{path} is kept, since the server holds data: --rewrite writes it anew"));

@@ -8,9 +8,13 @@ use std::{
 use hickory_resolver::proto::rr::Name;
 
 use super::exchange::Transport;
+use crate::text;
 
 /// The file.
 pub(crate) const PATH: &str = "/etc/resolv.conf";
+
+/// Size limit of the file. Generated files have less than 2 KiB, mostly comments.
+const SIZE_LIMIT: usize = 256 << 10;
 
 /// The port of name servers (RFC 1035).
 pub(crate) const DNS_PORT: u16 = 53;
@@ -43,7 +47,8 @@ impl ResolvConf {
     /// # Errors
     /// A file that is there and cannot be read.
     pub(crate) async fn read() -> Result<Self, String> {
-        match tokio::fs::read(PATH).await {
+        let read = tokio::task::spawn_blocking(|| text::read_bytes(PATH.as_ref(), SIZE_LIMIT)).await;
+        match read.unwrap_or_else(|error| Err(error.into())) {
             Ok(bytes) => Ok(Self::parse(&String::from_utf8_lossy(&bytes))),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Self::parse("")),
             Err(e) => Err(format!("{PATH} cannot be read: {e}; mend it, or add resolver=HOST:PORT")),

@@ -73,6 +73,11 @@ pub(super) fn read(path: &Path, pending: &[Rendered]) -> Result<String, ExecErro
     Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
 }
 
+/// Reads an `--output` file from an earlier start. The server owns it by now, so an unreadable or oversized one counts as empty.
+pub(in crate::cli) fn read_previous(path: &Path) -> String {
+    String::from_utf8_lossy(&text::read_bytes(path, LIMIT).unwrap_or_default()).into_owned()
+}
+
 /// The files that match a pattern with wildcards, in alphabetical order.
 pub(super) fn matching(pattern: &str) -> Vec<PathBuf> {
     glob::glob(pattern).into_iter().flatten().flatten().filter(|path| path.is_file()).collect()

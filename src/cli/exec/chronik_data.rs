@@ -5,7 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::cli::{configuration::Configuration, data_dir, output::Output};
+use crate::cli::{
+    configuration::{Configuration, file::read_previous},
+    data_dir,
+    output::Output,
+};
 
 const DEFAULT: &str = "./data";
 
@@ -33,7 +37,7 @@ pub(super) fn choose(
 
 /// True if the file from the previous start names the default directory.
 fn uses_default(file: &Path) -> bool {
-    let table = fs::read_to_string(file).ok().and_then(|text| text.parse::<toml::Table>().ok());
+    let table = read_previous(file).parse::<toml::Table>().ok();
     table.is_some_and(|table| table.get("data_dir").and_then(toml::Value::as_str) == Some(DEFAULT))
 }
 
