@@ -217,7 +217,7 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
         writeln!(
             output.err,
             "This agent knows {cluster}. It forgets that and every vote it gave, and starts over as a new node with \
-             another id; its server must be emptied, or it brings its cluster back."
+             another id. The server's data is not changed; a server that still has it reports its cluster again."
         )?;
     }
     if !is_agreed(args.yes, output)? {
