@@ -124,10 +124,6 @@ fn print_plan(config: &Config) -> ExitCode {
         return ExitCode::FAILURE;
     }
     let obstacles = obstacles(config, &interfaces);
-    if rehearsal::is_for_another_host(config) {
-        obstacles.iter().for_each(|obstacle| warn(obstacle));
-        return ExitCode::SUCCESS;
-    }
     obstacles.iter().for_each(|obstacle| report(obstacle));
     if obstacles.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -176,10 +176,15 @@ fn the_example_configuration_is_safe_to_append_to() {
 }
 
 #[test]
+fn check_fails_for_an_address_of_another_host() {
+    let Ended { code, error, .. } = ended(&mut check(&Dir::new(), "--bind 192.0.2.1"));
+    assert!(code == 1 && error.contains("this host has no such address"), "{error}");
+}
+
+#[test]
 fn check_only_warns_about_what_may_be_intended() {
     let dir = Dir::new();
     for (words, variable, warning) in [
-        ("--bind 192.0.2.1", "OTHER", "this host has no such address"),
         ("--config /dev/null", "OTHER", "the file is empty"),
         ("", "CHRONIK_AGENT_BIN", "CHRONIK_AGENT_BIN (did you mean `CHRONIK_AGENT_BIND`?)"),
     ] {

@@ -1,9 +1,5 @@
 //! A rehearsal of a start: what would keep the agent from it at this moment. Changes nothing on the host.
 
-use std::io::ErrorKind;
-
-use socket2::Type;
-
 use crate::{
     advertise::{self, InterfaceAddr},
     agent::AgentError,
@@ -44,16 +40,6 @@ pub fn check_files(config: &Config) -> FileProblems {
         }
     }
     problems
-}
-
-/// True if the agent is to listen on an address that this host does not have, so that [`obstacles`] says little about a real start.
-pub fn is_for_another_host(config: &Config) -> bool {
-    let http =
-        config.http.iter().filter_map(|http| if let HttpAddr::Tcp(addr) = http { Some(*addr) } else { None });
-    let is_foreign = |addr| {
-        sockets::try_one(addr, Type::STREAM).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
-    };
-    http.chain([config.bind]).any(is_foreign)
 }
 
 /// Everything that would keep an agent with this configuration from a good start. An agent that runs with it already has its ports.
