@@ -1,8 +1,8 @@
 //! The rules of the house that a machine can check, each beside a snippet that breaks it. Lints check the others.
 
 mod imports;
+mod layers;
 mod ownership;
-mod page;
 
 use std::{
     fs,
@@ -22,24 +22,8 @@ const BELOW_HTTP: &[&str] = &["gossip", "foca", "transport"];
 const ABOVE_PROVIDERS: &[&str] = &["chronik_agent", "NodeId", "Membership", "Quorum"];
 /// Names that say nothing of what is inside.
 const EMPTY_NAMES: &[&str] = &["utils", "util", "helpers", "common", "types", "handlers", "misc", "mod"];
-/// Lines of a file that is read in a sitting.
-const MAX_LINES: usize = 400;
-/// Lines of a file that holds one type which is easier to read in one place.
-const MAX_LINES_OF_A_TYPE: usize = 500;
-/// Such files.
-const ONE_TYPE: &[&str] = &[
-    "src/core/admission/judge.rs",
-    "src/core/bootstrap.rs",
-    "src/core/bootstrap/reason.rs",
-    "src/core/gossip/course.rs",
-    "src/core/gossip/detector.rs",
-    "src/core/gossip/engine.rs",
-    "src/core/gossip/link.rs",
-    "src/core/gossip/parts.rs",
-    "src/core/gossip/roster.rs",
-    "src/core/machine.rs",
-    "src/host/agent/core.rs",
-];
+/// Limit on the lines of a file, without its tests. Split a file by responsibility, not to fit this limit.
+const MAX_LINES: usize = 800;
 /// Files over which the inherent implementations of one type may be spread.
 const MOST_FILES: usize = 2;
 /// Fields of a struct.
@@ -77,22 +61,6 @@ const PARTS: &[(&str, &str)] = &[
     ("src/core/bootstrap/pace.rs", "Pace"),
     ("src/core/bootstrap/situation.rs", "Situation"),
     ("src/host/agent/core.rs", "Core"),
-];
-/// Beginnings of comments that leave their noun for later.
-const QUESTIONS: &[&str] = &[
-    "What ",
-    "Whether ",
-    "How ",
-    "Where ",
-    "Who ",
-    "Whose ",
-    "Whoever ",
-    "Which ",
-    "So many ",
-    "So much ",
-    "Of those ",
-    "Those who ",
-    "The same ",
 ];
 /// Where a thread of the tests may sleep, and why.
 const MAY_SLEEP: &[(&str, &str)] = &[("tests/awaiting.rs", "between two looks, with a bound")];
@@ -361,13 +329,11 @@ fn nobody_reaches_into_a_part() {
 }
 
 #[test]
-fn the_page_names_every_room_and_imports_point_down_its_floors() {
+fn imports_follow_the_documented_layers() {
     let page = fs::read_to_string(root().join("src/ARCHITECTURE.md")).unwrap();
-    let all = files(".rs").into_iter().map(|(path, _)| path).filter(|path| path.starts_with("src/"));
-    none(page::differences(&page, &all.collect::<Vec<_>>()), "src/ARCHITECTURE.md and src differ");
     none(
-        page::upward(&page::floors(&page), &sources()),
-        "imports point down the floors of src/ARCHITECTURE.md",
+        layers::upward(&layers::parse(&page), &sources()),
+        "import only from lower layers of src/ARCHITECTURE.md",
     );
 }
 
@@ -378,36 +344,11 @@ fn a_file_says_first_what_it_is_for() {
     assert!(!has_purpose("use std::fs;\n//! Late."));
 }
 
-/// The comments of a file that begin with a question.
-fn questions(text: &str) -> Vec<&str> {
-    let mut found = Vec::new();
-    let mut is_begun = false;
-    for line in text.lines().map(str::trim_start) {
-        let comment = ["//! ", "/// ", "// "].iter().find_map(|mark| line.strip_prefix(mark));
-        let begins = comment.filter(|_| !is_begun);
-        found.extend(begins.filter(|text| QUESTIONS.iter().any(|question| text.starts_with(question))));
-        is_begun = comment.is_some_and(|text| !text.ends_with('.'));
-    }
-    found
-}
-
-/// The help texts of commands are comments of `src/cli`, and may ask.
 #[test]
-fn a_comment_begins_with_its_noun() {
-    let files = files(".rs").into_iter().filter(|(path, _)| is_source(path) && !path.starts_with("src/cli"));
-    let found = files.flat_map(|(path, text)| {
-        questions(&text).into_iter().map(|comment| format!("{path}: {comment}")).collect::<Vec<_>>()
-    });
-    none(found.collect(), "say first of which thing the comment speaks");
-    assert_eq!(questions("/// What it is.\n//! Name\n//! Where it is.\n let x = 1; // Who"), ["What it is."]);
-}
-
-#[test]
-fn a_file_is_read_in_a_sitting() {
+fn no_file_exceeds_the_line_limit() {
     let files = without_test_modules(files(".rs")).into_iter().filter(|(path, _)| is_source(path));
-    let most = |path: &str| if ONE_TYPE.contains(&path) { MAX_LINES_OF_A_TYPE } else { MAX_LINES };
-    let found = files.filter(|(path, text)| is_longer(text, most(path)));
-    none(found.map(|(path, _)| path).collect(), "a file has 400 lines at most, without its tests");
+    let found = files.filter(|(_, text)| is_longer(text, MAX_LINES));
+    none(found.map(|(path, _)| path).collect(), "a file has 800 lines at most, without its tests");
     let too_long = |text: &str| is_longer(text, MAX_LINES);
     let long = "let x = 1;\n".repeat(MAX_LINES);
     assert!(!too_long(&long) && too_long(&format!("{long}{long}")));

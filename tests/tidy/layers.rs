@@ -1,0 +1,92 @@
+//! Checks imports against the layers listed in `src/ARCHITECTURE.md`.
+
+use std::collections::BTreeSet;
+
+use super::{code, without_tests};
+
+/// The modules of each layer, from the top.
+pub(super) fn parse(page: &str) -> Vec<Vec<&str>> {
+    let block = page.split("## Layers").nth(1).and_then(|rest| rest.split("```").nth(1)).unwrap_or("");
+    let lines = block.lines().skip(1).filter(|line| !line.starts_with('-'));
+    lines.map(|line| line.split_whitespace().collect()).collect()
+}
+
+/// Finds imports from the same layer, a higher layer, or a module in no layer. A file belongs to the module of its folder.
+pub(super) fn upward(layers: &[Vec<&str>], files: &[(String, String)]) -> Vec<String> {
+    let layer = |module: &str| layers.iter().position(|layer| layer.contains(&module));
+    let mut found = Vec::new();
+    for (path, text) in files {
+        let Some(module) = module(path) else { continue };
+        let Some(here) = layer(module) else {
+            found.push(format!("{path}: {module} is in no layer"));
+            continue;
+        };
+        for imported in imported(text).into_iter().filter(|imported| *imported != module) {
+            if layer(&imported).is_none_or(|there| there <= here) {
+                found.push(format!("{path} imports {imported}, which is not below {module}"));
+            }
+        }
+    }
+    found
+}
+
+/// The module to which a file belongs; none for the roots of crates.
+fn module(path: &str) -> Option<&str> {
+    let below = path.trim_start_matches("src/").trim_start_matches("core/").trim_start_matches("host/");
+    let module = below.trim_end_matches(".rs").split('/').next()?;
+    (!["lib", "host", "fuzzing"].contains(&module)).then_some(module)
+}
+
+/// The modules of the crate that a file imports.
+fn imported(text: &str) -> BTreeSet<String> {
+    let code = code(without_tests(text));
+    let mut found = BTreeSet::new();
+    for rest in code.split("crate::").skip(1) {
+        let mut depth = 0_i32;
+        let mut name = String::new();
+        let mut is_start = true;
+        for letter in rest.chars() {
+            match letter {
+                '{' => depth += 1,
+                '}' => depth -= 1,
+                _ if is_start && (letter.is_alphanumeric() || letter == '_') => name.push(letter),
+                _ => {}
+            }
+            let ends_name =
+                !(letter.is_alphanumeric() || letter == '_' || letter.is_whitespace() || letter == '{');
+            if ends_name && is_start && !name.is_empty() {
+                found.insert(std::mem::take(&mut name));
+                is_start = false;
+            }
+            if letter == ',' && depth == 1 {
+                is_start = true;
+            }
+            if depth <= 0 && (letter == ';' || letter == '}' || !is_start) {
+                break;
+            }
+        }
+    }
+    found
+}
+
+#[test]
+fn an_import_that_points_up_or_sideways_is_found() {
+    let page = "## Layers\nx\n```text\na b\n-- core --\nc\n```\n";
+    let layers = parse(page);
+    assert_eq!(layers, [vec!["a", "b"], vec!["c"]]);
+    let file = |path: &str, text: &str| (path.to_owned(), text.to_owned());
+    let files = [
+        file("src/a.rs", "use crate::{c::{X, Y}, a::Z};"),
+        file("src/host/b/x.rs", "fn f() { crate::a::f() }"),
+        file("src/core/c.rs", "use crate::b::B; // crate::a"),
+        file("src/d.rs", ""),
+    ];
+    assert_eq!(
+        upward(&layers, &files),
+        [
+            "src/host/b/x.rs imports a, which is not below b",
+            "src/core/c.rs imports b, which is not below c",
+            "src/d.rs: d is in no layer"
+        ]
+    );
+}
