@@ -72,23 +72,23 @@ use crate::{
     wire::{Gate, KeyChange, KeyState, Keyring},
 };
 
-/// The gossip machine.
+/// The gossip state machine, which tracks cluster membership and detects failed members.
 ///
-/// Drive it so: feed it with `handle_*`, and after each burst of input drain every `poll_*` until it is empty.
+/// To drive it, pass input to the `handle_*` methods, and after each burst of input drain every `poll_*` method.
 ///
-/// 1. Take in everything that waits on the sockets (`handle_datagram`, `handle_request`, `handle_reply`) *before*
-///    `handle_timeout`: after a pause the answers that prove others alive are in the socket, and a timer that ran
-///    first would call them failed.
-/// 2. Call `handle_timeout(now)` once `poll_timeout()` has passed.
-/// 3. Drain `poll_event` first, and make an `Event::SaveEpoch` durable before sending anything that follows it.
-/// 4. Send what `poll_transmit` gives; for each `poll_dial` open a stream, write the frame, read one frame, and hand
-///    it, or why there is none, to `handle_reply`.
-/// 5. Show `membership()`, or of it what `poll_change` names.
+/// 1. Deliver all pending socket input (`handle_datagram`, `handle_request`, `handle_reply`) *before* calling
+///    `handle_timeout`. After a process pause, the acks of healthy members are waiting in the socket, and a timer that
+///    ran first would declare those members failed.
+/// 2. Call `handle_timeout(now)` once the deadline from `poll_timeout()` has passed.
+/// 3. Drain `poll_event` first, and persist an `Event::SaveEpoch` before sending anything that follows it.
+/// 4. Send the datagrams from `poll_transmit`. For each `poll_dial`, open a connection, write the frame, read one
+///    frame, and pass that frame or the error to `handle_reply`.
+/// 5. Publish `membership()`, or only the entries that `poll_change` reports.
 ///
-/// Inside, each part owns its state. A part is told facts and pushes actions. The course of an input begins in `course`, and
-/// the loop in `parts` carries out what follows.
+/// Internally, each component owns its state, reads a shared context and emits actions. Input handling starts in
+/// `course`, and the dispatch loop in `parts` executes the resulting actions.
 pub struct Gossip {
-    /// Boxed, since they are large and their owner is moved on several times.
+    /// The components, boxed because they are large and this struct is moved several times.
     parts: Box<Parts>,
 }
 
@@ -100,10 +100,10 @@ impl std::fmt::Debug for Gossip {
 }
 
 impl Gossip {
-    /// A node alone, about to look for the others.
+    /// Creates a node that has no members yet and schedules its first attempt to join.
     ///
     /// # Errors
-    /// If the metadata is too large to travel.
+    /// Fails if the encoded metadata exceeds the size limit.
     pub fn new(settings: Settings, now: Instant) -> Result<Self, MetadataTooLarge> {
         let (mut parts, metadata) = settings.assemble(now);
         parts.write_metadata(metadata)?;
@@ -113,7 +113,8 @@ impl Gossip {
         Ok(Self { parts })
     }
 
-    /// Takes `seeds` as what the providers list now. A new one is dialled at once while this node is alone.
+    /// Replaces the seed addresses from the discovery providers. If this node is alone, a new seed triggers a join
+    /// attempt at once.
     pub fn set_seeds(&mut self, seeds: impl IntoIterator<Item = SocketAddr>, now: Instant) {
         if self.parts.joining.set_seeds(seeds) && self.parts.engine.is_alone() {
             let mut out = Vec::new();
@@ -122,7 +123,8 @@ impl Gossip {
         }
     }
 
-    /// Contacts `addrs` now, and keeps them among the addresses worth dialling. `Event::JoinEnded` says how each ended.
+    /// Dials `addrs` now and remembers them for later join attempts. `Event::JoinEnded` reports the result for each
+    /// address.
     pub fn join(&mut self, addrs: impl IntoIterator<Item = SocketAddr>, now: Instant) -> JoinId {
         let mut out = Vec::new();
         let id = self.parts.joining.join(addrs, now, &mut out);
@@ -130,10 +132,10 @@ impl Gossip {
         id
     }
 
-    /// Replaces this node's metadata and tells everybody.
+    /// Replaces this node's metadata and gossips it to the cluster.
     ///
     /// # Errors
-    /// If it is too large to travel; nothing changes then.
+    /// Fails if the encoded metadata exceeds the size limit. The old metadata then stays in effect.
     pub fn set_metadata(&mut self, metadata: Metadata, now: Instant) -> Result<(), MetadataTooLarge> {
         self.parts.write_metadata(metadata)?;
         self.parts.pump(now);
@@ -141,7 +143,8 @@ impl Gossip {
         Ok(())
     }
 
-    /// Sends a message about the founding to a member; to nobody if it is unknown or gone.
+    /// Signs a bootstrap message and sends it to another member. Does nothing if that member is unknown, has failed or
+    /// has left.
     pub fn send_founding(&mut self, to: NodeId, message: Vec<u8>, now: Instant) {
         let is_there = |peer: &Peer| peer.id != self.me().id && self.parts.roster.state(peer).is_active();
         let Some(peer) = self.parts.roster.peer(&to).filter(is_there) else { return };
@@ -150,17 +153,18 @@ impl Gossip {
         self.carry_out([Action::Ask { to: peer.addr(), question, purpose: Purpose::Founding }], now);
     }
 
-    /// Forgets this life of a node and all before it. A process that speaks in one is told so, and renews itself.
+    /// Removes this generation of a node, and all earlier ones, from the membership. A process that still uses one of
+    /// them is notified and rejoins in a new generation.
     pub fn forget(&mut self, life: Peer, now: Instant) {
         self.carry_out([Action::Forget(life)], now);
     }
 
-    /// A member in the life that it leads, or led last; `None` for a stranger.
+    /// Returns a member's identity in its latest known generation, or `None` if the node is unknown.
     pub fn peer(&self, id: NodeId) -> Option<Peer> {
         self.parts.roster.peer(&id)
     }
 
-    /// Carries out actions, and what follows from them.
+    /// Executes `actions` and all follow-up actions.
     fn carry_out(
         &mut self,
         actions: impl IntoIterator<Item = Action, IntoIter: DoubleEndedIterator>,
@@ -170,25 +174,25 @@ impl Gossip {
         self.parts.pump(now);
     }
 
-    /// Takes note of the members that vote in the founded cluster, and of how many of them must be there; none if that
-    /// cannot be said.
+    /// Sets the voters of the bootstrapped cluster and the number that a quorum requires. `voters` is empty if the
+    /// quorum is unknown.
     pub fn set_voters(&mut self, voters: Vec<NodeId>, required: usize) {
         self.parts.partition.set_voters(voters, required);
     }
 
-    /// Uses other keys from now on; nothing happens if this node had none at its start.
+    /// Replaces the gossip encryption keys. Has no effect if this node was started without encryption.
     pub fn set_keyring(&mut self, keyring: Keyring) {
         self.parts.link.set_keyring(keyring);
         self.parts.keyrings.clear_trouble();
     }
 
-    /// Takes note of the reason for which the keys stay as they are: every member that asks is told.
+    /// Records why the keyring could not be updated. The error is reported to every member that queries the keyring.
     pub fn set_key_trouble(&mut self, trouble: String) {
         self.parts.keyrings.set_trouble(trouble);
     }
 
-    /// Asks every member how its keyring stands and, if a change is given, to do it, this node too.
-    /// `Event::KeysAnswered` says what they said. `None` if this node has no keys.
+    /// Queries every member's keyring and, if `change` is given, asks all members, including this node, to apply it.
+    /// `Event::KeysAnswered` reports the responses. Returns `None` if encryption is off.
     pub fn ask_keys(&mut self, change: Option<KeyChange>, now: Instant) -> Option<KeysId> {
         let mut out = Vec::new();
         let own = self.parts.link.keyring()?;
@@ -197,78 +201,79 @@ impl Gossip {
         Some(id)
     }
 
-    /// The keys in use, if there are any.
+    /// Returns the gossip encryption keys, or `None` if encryption is off.
     pub fn keyring(&self) -> Option<&Keyring> {
         self.parts.link.keyring()
     }
 
-    /// The gate before long frames: it tells from their first bytes whether they are worth reading.
+    /// Returns the filter that decides from the first bytes of a large frame whether to read the rest.
     pub fn gate(&self) -> Gate {
         self.parts.link.wire().gate()
     }
 
-    /// State of the keyring; `None` if there is none.
+    /// Returns the installed key ids and the last keyring error, or `None` if encryption is off.
     pub fn key_state(&self) -> Option<KeyState> {
         Some(self.parts.keyrings.state(self.keyring()?))
     }
 
-    /// The last sender that has no key in common with this node.
+    /// Returns the most recent sender that shares no encryption key with this node.
     pub fn stranger(&self) -> Option<&Stranger> {
         self.parts.link.stranger()
     }
 
-    /// The next datagram to send.
+    /// Returns the next datagram to send.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
         self.parts.link.poll_transmit()
     }
 
-    /// The next stream to open.
+    /// Returns the next outbound connection to open.
     pub fn poll_dial(&mut self) -> Option<Dial> {
         self.parts.poll_dial()
     }
 
-    /// The next thing the caller has to know.
+    /// Returns the next event for the caller to handle.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.parts.events.pop_front()
     }
 
-    /// Time at which `handle_timeout` wants to be called next.
+    /// Returns the time at which `handle_timeout` should next be called.
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.parts.clock.next()
     }
 
-    /// The next member whose entry has changed, been added or been taken out since this last returned `None`.
+    /// Returns the next member whose entry was changed, added or removed since this method last returned `None`.
     pub fn poll_change(&mut self) -> Option<NodeId> {
         self.parts.roster.poll_change()
     }
 
-    /// Metadata of this node.
+    /// Returns this node's metadata.
     pub fn own_metadata(&self) -> &Metadata {
         self.parts.own_metadata()
     }
 
-    /// This node in its present life.
+    /// Returns this node's identity in its current generation.
     pub fn me(&self) -> &Peer {
         self.parts.engine.identity()
     }
 
-    /// Speed of the protocol.
+    /// Returns the protocol's intervals and timeouts.
     pub fn timing(&self) -> &Timing {
         &self.parts.timing
     }
 
-    /// Time of the last direct contact with a node.
+    /// Returns the time of the last direct contact with a node.
     pub fn last_heard(&self, id: NodeId) -> Option<Instant> {
         self.parts.roster.heard(&id).map(|heard| heard.at)
     }
 
-    /// True if a node was heard from directly so lately that this node does not take itself for cut off.
+    /// Returns true if the last direct contact with a node is more recent than the timeout after which this node
+    /// considers itself isolated.
     pub fn hears(&self, id: NodeId, now: Instant) -> bool {
         let bound = self.parts.timing.deaf_after();
         self.last_heard(id).is_some_and(|at| now.saturating_duration_since(at) <= bound)
     }
 
-    /// True if an agent has ever answered from `addr`.
+    /// Returns true if an agent is known to have responded at `addr`.
     pub fn has_answered(&self, addr: SocketAddr) -> bool {
         self.parts.joining.has_answered(addr)
     }
@@ -286,13 +291,13 @@ impl Gossip {
         self.parts.joining.take_protocol_news()
     }
 
-    /// True if `addr` is this node's.
+    /// Returns true if `addr` is known to be one of this node's own addresses.
     pub fn is_own(&self, addr: SocketAddr) -> bool {
         self.parts.joining.is_own(addr)
     }
 
-    /// True if this node's picture is old: it was paused a moment ago, or has not heard from anybody for some time
-    /// though it has members.
+    /// Returns true if this node's view of the cluster may be out of date: the process was recently paused, or it has
+    /// members but has not heard from any of them for some time.
     pub fn is_stale(&self, now: Instant) -> bool {
         let bound = self.parts.timing.deaf_after();
         let is_deaf = self.parts.roster.silence(now).is_none_or(|silence| silence > bound);
@@ -300,22 +305,22 @@ impl Gossip {
             || self.parts.clock.has_stalled(self.parts.timing.stall() * 2, now)
     }
 
-    /// True if this node has ever heard from another one.
+    /// Returns true if this node has ever heard from another node.
     pub fn joined(&self) -> bool {
         self.parts.roster.last_contact().is_some()
     }
 
-    /// True if this node has stopped because an older process uses its id.
+    /// Returns true if this node has stopped gossiping because an older process uses the same node id.
     pub fn is_duplicate(&self) -> bool {
         self.parts.phase == Phase::Duplicate
     }
 
-    /// Rumours that wait to be passed on.
+    /// Returns the number of rumours queued for dissemination.
     pub fn backlog(&self) -> Backlog {
         self.parts.engine.backlog()
     }
 
-    /// Counts since the start.
+    /// Returns the gossip counters, accumulated since startup.
     pub fn counters(&self) -> Counters {
         let counters = self.parts.link.counters();
         Counters {
@@ -329,27 +334,27 @@ impl Gossip {
         }
     }
 
-    /// Streams that are under way and that wait, of how many, and the number given up since the start.
+    /// Returns the numbers of outbound connections that are in flight, queued, or were dropped since startup.
     pub fn dial_use(&self) -> DialUse {
         self.parts.link.dial_use()
     }
 
-    /// Version of the view; it grows with every change of an entry.
+    /// Returns the version of the member table, which increases whenever an entry changes.
     pub fn index(&self) -> u64 {
         self.parts.roster.index()
     }
 
-    /// Status of a member; `None` for a stranger.
+    /// Returns a member's status, or `None` if the node is unknown.
     pub fn status(&self, id: NodeId) -> Option<MemberStatus> {
         self.parts.roster.status(&id)
     }
 
-    /// Status of each member, this node included, by id.
+    /// Returns the status of every member, including this node, ordered by node id.
     pub fn statuses(&self) -> impl Iterator<Item = MemberStatus> {
         self.parts.roster.statuses().map(|(_, status)| status)
     }
 
-    /// Metadata of a node, if it has arrived.
+    /// Returns a node's metadata, if it has been received.
     pub fn metadata(&self, id: NodeId) -> Option<&Arc<Metadata>> {
         self.parts.roster.record(&id).map(|record| record.metadata())
     }
@@ -359,21 +364,22 @@ impl Gossip {
         self.parts.roster.record(&id)?.agent_version()
     }
 
-    /// A member's entry; `None` for a stranger.
+    /// Returns a member's entry, or `None` if the node is unknown.
     pub fn member(&self, id: NodeId) -> Option<Member> {
         let mut member = self.parts.roster.describe(&id)?;
         self.refresh_contact(&mut member);
         Some(member)
     }
 
-    /// Entries of all members.
+    /// Returns a snapshot of all members.
     pub fn membership(&self) -> Membership {
         let ids = self.parts.roster.statuses().map(|(id, _)| id);
         let members = ids.filter_map(|id| Some((id, self.member(id)?)));
         Membership { index: self.index(), members: members.collect() }
     }
 
-    /// Brings time and way of the last contact up to date in an entry that is otherwise unchanged.
+    /// Updates the last contact time, round-trip time, reachability and network coordinate of `member`, leaving its
+    /// other fields unchanged.
     pub fn refresh_contact(&self, member: &mut Member) {
         let (way, coordinates) = (self.parts.detector.way(&member.id), &self.parts.coordinates);
         let is_me = member.id == self.me().id;
@@ -424,7 +430,7 @@ mod tests {
         }
     }
 
-    /// A node that nobody knows, at the address of `at`.
+    /// Creates a made-up node with a new key, and its signed metadata record for the address `at`.
     fn invented(number: usize, at: SocketAddr) -> (Own, Arc<Record>) {
         let mut secret = Zeroizing::new([0xEE; KEY_LEN]);
         secret[..8].copy_from_slice(&number.to_be_bytes());
@@ -451,13 +457,13 @@ mod tests {
         Gossip::new(settings, now).unwrap()
     }
 
-    /// Hands everything that one has to send to the other, and back, until nothing is left.
+    /// Delivers messages between two nodes until neither has anything left to send.
     pub(super) fn talk(a: &mut Gossip, b: &mut Gossip, now: Instant) {
-        // Both, not either: each may have something new after the other has spoken.
+        // `|` does not short-circuit: both directions must run, because each delivery may produce new output.
         while hand_over(a, b, now) | hand_over(b, a, now) {}
     }
 
-    /// Two that know each other.
+    /// Returns two nodes that have joined each other.
     pub(super) fn acquainted(now: Instant) -> (Gossip, Gossip) {
         let (mut a, mut b) = (machine(1, now), machine(2, now));
         a.set_seeds([b.me().addr()], now);
@@ -480,13 +486,13 @@ mod tests {
         any
     }
 
-    /// Hands a SWIM message to a machine.
+    /// Delivers a SWIM message to a node as a datagram.
     fn send(to: &mut Gossip, message: &[u8], from: SocketAddr, now: Instant) {
         let packet = wire::seal(&cluster(), Kind::Swim, &codec::shorten(message));
         to.handle_datagram(from, &packet, now);
     }
 
-    /// A message of `from` to `to` as the engine would write it.
+    /// Encodes a gossip message from `from` to `to` in the SWIM engine's format.
     fn message(from: &Gossip, to: &Gossip, updates: Vec<Member<Peer>>, items: Vec<Vec<u8>>) -> Vec<u8> {
         from.parts.engine.write(to.me(), &Draft { message: Message::Gossip, updates, items })
     }
@@ -507,7 +513,8 @@ mod tests {
         assert_eq!(nameless.collect::<Vec<_>>(), [0_u8; 0]);
     }
 
-    /// The engine rejoins when it hears of its own death, even when it has just left.
+    /// The SWIM engine normally rejoins when it hears that it was declared failed. That must not happen after a
+    /// graceful leave.
     #[test]
     fn a_node_that_has_left_does_not_come_back_when_told_that_it_is_dead() {
         let now = start();
@@ -525,7 +532,8 @@ mod tests {
         assert_eq!(a.poll_transmit(), None, "it speaks again");
     }
 
-    /// In a siege with a stolen key one was told that it is dead. Those who had not heard of its new life called the old one failed.
+    /// An attacker with a stolen key can tell a node that it has failed, which makes it start a new generation. Peers
+    /// that miss this must not declare the old generation failed.
     #[test]
     fn a_node_that_has_renewed_itself_says_so_to_those_that_probe_its_former_life() {
         let now = start();
@@ -533,7 +541,7 @@ mod tests {
         let dead = message(&b, &a, vec![Member::down(*a.me())], vec![]);
         send(&mut a, &dead, b.me().addr(), now);
         assert_eq!(a.me().bump(), 1);
-        // All that it says of its own accord is lost.
+        // Drop the messages in which the node announces its new generation.
         while a.poll_transmit().is_some() || a.poll_dial().is_some() {}
         let ping = Draft { message: Message::Ping(3), updates: vec![], items: vec![] };
         let ping = b.parts.engine.write(&a.me().reborn(Epoch(1), 0), &ping);
@@ -543,7 +551,8 @@ mod tests {
         assert_eq!(b.parts.roster.peer(&a.me().id), Some(*a.me()));
     }
 
-    /// The item may be of a later version, or damaged: the answer that brings it counts all the same.
+    /// An unknown or corrupt piggybacked item, such as one from a later version, must not invalidate the ack that
+    /// carries it.
     #[test]
     fn an_item_that_nobody_knows_does_not_undo_the_message_before_it() {
         let mut now = start();
@@ -577,8 +586,8 @@ mod tests {
         }
     }
 
-    /// Its accusers were parted from it and could not warn it, and have given way since. What others were told of it must
-    /// not confirm a suspicion of theirs long after.
+    /// The accusers were partitioned from the member, could not notify it, and have since rejoined. The member must
+    /// still refute, or their stale accusations could confirm another node's suspicion much later.
     #[test]
     fn a_member_refutes_what_it_hears_of_itself_through_others() {
         let now = start();
@@ -604,7 +613,8 @@ mod tests {
         assert!(incarnation > 0, "it has refuted");
     }
 
-    /// Its own answer to itself was on its way while it renewed itself: no other process has its id.
+    /// The node's reply to itself was in flight when it started a new generation. That must not be mistaken for a
+    /// duplicate node id.
     #[test]
     fn a_node_that_renews_itself_while_it_dials_itself_is_no_duplicate() {
         let now = start();
@@ -621,7 +631,8 @@ mod tests {
         assert!(a.is_own(a.me().addr()));
     }
 
-    /// Anybody can say so; only a life that is signed with this node's key is one that it may have led.
+    /// Any peer can claim that this node has a later generation. The claim counts only if it is signed with this node's
+    /// key.
     #[test]
     fn a_later_life_of_this_node_counts_only_if_it_is_signed_with_its_key() {
         let now = start();
@@ -645,12 +656,13 @@ mod tests {
         assert_eq!(claim(&mut a, Some(copy)), Epoch(6), "a copy, or this node before its record went back");
     }
 
-    /// Every event of a machine.
+    /// Drains and returns all pending events of a node.
     fn events(node: &mut Gossip) -> Vec<Event> {
         std::iter::from_fn(|| node.poll_event()).collect()
     }
 
-    /// Anybody who can reach an agent can write a state with any sender; only whoever has its key can prove to be one.
+    /// Any host that can reach an agent can send a state with a forged sender. Only a process that holds the node's key
+    /// can prove that it is a duplicate.
     #[test]
     fn nobody_stops_an_agent_by_saying_that_its_id_lives_elsewhere() {
         let now = start();
@@ -682,7 +694,8 @@ mod tests {
         assert_eq!(answered(&by(1)), (true, vec![stopped]), "an older process, which has the key");
     }
 
-    /// A start is on disk before it is told, so that a record that does not know it was copied, or went back.
+    /// An epoch is persisted before it is announced, so an unknown signed epoch means that the state directory was
+    /// copied or rolled back.
     #[test]
     fn a_life_that_the_record_does_not_know_is_told_once_and_a_former_one_is_none() {
         let now = start();
@@ -709,7 +722,8 @@ mod tests {
         assert_eq!(sees(16), (vec![], Epoch(13)), "two that cannot reach each other would go on for ever");
     }
 
-    /// One later than the last would be sent as the first, and the others would take this node for dead for ever.
+    /// An epoch beyond the maximum would wrap to zero on the wire, and peers would consider this node failed
+    /// permanently.
     #[test]
     fn a_claim_that_this_node_lives_in_the_year_10889_makes_no_epoch_that_does_not_travel() {
         let now = start();
@@ -727,7 +741,7 @@ mod tests {
         }
     }
 
-    /// By a state, by a message of the engine and by what is beside its updates.
+    /// The member limit applies to state exchanges, to SWIM updates and to piggybacked rumours.
     #[test]
     fn a_hostile_member_cannot_make_a_node_hold_ever_more_members() {
         let now = start();
@@ -755,7 +769,7 @@ mod tests {
         a.parts.agenda.put_first(a.parts.meet(&more[0].life().peer()));
         a.parts.pump(now);
         assert_eq!(a.membership().members.len(), MAX_MEMBERS);
-        // Members that are known are heard as before.
+        // Updates about known members are still processed.
         let known = record(5).life().peer();
         let told = message(&b, &a, vec![Member::down(known)], vec![]);
         send(&mut a, &told, b.me().addr(), now);
@@ -763,7 +777,7 @@ mod tests {
         assert_ne!(status, Some(MemberStatus::Alive));
     }
 
-    /// Goodbyes of nodes that never were, passed on and said to this node itself, and words against them.
+    /// Floods a node with leave messages, both gossiped and direct, and with accusations, all for made-up nodes.
     #[test]
     fn a_hostile_member_cannot_make_a_node_hold_ever_more_rumours() {
         let now = start();
@@ -785,7 +799,7 @@ mod tests {
         assert!(updates <= 1 && items <= MAX_MEMBERS, "{updates} and {items} rumours wait");
     }
 
-    /// It is too long for a rumour, and no stream between them opens.
+    /// The metadata is too large for a rumour, and every TCP connection between the two nodes fails.
     #[test]
     fn metadata_that_never_comes_is_asked_for_ever_less_often() {
         let begin = start();
@@ -822,7 +836,8 @@ mod tests {
         assert!(asked < 120, "{asked} streams in a minute");
     }
 
-    /// One packet that claims a life near the end of the numbers would shut its node out for ever: there is no later one.
+    /// One packet that claims a near-maximum epoch for a node could lock that node out permanently, because no later
+    /// generation exists.
     #[test]
     fn a_life_that_no_clock_has_reached_is_believed_of_nobody() {
         let now = start();
@@ -843,7 +858,7 @@ mod tests {
         assert!(std::iter::from_fn(|| node.poll_event()).next().is_none());
     }
 
-    /// Others may still tell of it for a while, and its own process may only have been out of reach.
+    /// Peers may keep gossiping about a removed node for a while, and its process may only have been unreachable.
     #[test]
     fn a_node_that_is_forgotten_comes_back_in_a_later_life_alone() {
         let now = start();

@@ -1,4 +1,5 @@
-//! Wishes of the parts, as data. A part pushes them; only `Parts::pump` carries them out, one after the other.
+//! Actions that the gossip components emit instead of calling each other. Only `Parts::pump` executes them, one at a
+//! time.
 
 use std::{
     collections::VecDeque,
@@ -18,130 +19,130 @@ use super::{
 };
 use crate::node::NodeId;
 
-/// Work for `Parts::pump`. Each variant names the part that it is for, if that is not the engine.
+/// A unit of work for the dispatch loop, `Parts::pump`.
 #[derive(Debug)]
 pub(super) enum Action {
-    /// Begins the next probe now.
+    /// Starts the next probe immediately.
     Probe,
-    /// Hands states of members to the engine.
+    /// Applies member states to the SWIM engine.
     Apply(Vec<Member<Peer>>, Telling),
-    /// Takes in a member of whom others speak, if there is room; it is told of if few rumours wait.
+    /// Adds a newly discovered member unless the member table is full, and gossips it unless the rumour queue is full.
     Introduce(Member<Peer>),
-    /// Takes over the members of another node's state, by the rules of `state::weigh`.
+    /// Merges the members from another node's state, following the rules in `merging::weigh`.
     TakeOver(Vec<Member<Peer>>, Telling),
-    /// Suspects a member that another node's state calls failed.
+    /// Suspects a member that another node's state lists as failed.
     Doubt(Member<Peer>),
-    /// Answers another node's belief about this one.
+    /// Handles another node's view of this node, refuting it if necessary.
     AnswerClaim(Member<Peer>),
-    /// Takes note of a life of this node that another process has led, or leads.
+    /// Handles a generation of this node that another process has signed with the same key.
     NoteOther(LifeProof),
-    /// Asks the process at an address to prove whether it has this node's key.
+    /// Challenges the process at an address to prove that it holds this node's key.
     Challenge(SocketAddr),
-    /// Takes note of a goodbye.
+    /// Records a member's leave message.
     NoteLeft(Goodbye),
-    /// Takes note for how long members have been away.
+    /// Records how long failed or departed members have been absent.
     NoteAway(Vec<(NodeId, Duration)>),
-    /// Forgets this life of a node, and all before it.
+    /// Removes this generation of a node, and all earlier ones, from the membership.
     Forget(Peer),
-    /// Runs a timer of the engine.
+    /// Fires one of the SWIM engine's timers.
     RunTimer(Timer<Peer>),
-    /// Has the engine gossip at once, not at its next timer.
+    /// Makes the SWIM engine gossip immediately instead of at its next timer.
     Gossip,
-    /// Has the engine say goodbye.
+    /// Makes the SWIM engine announce that this node is leaving.
     Leave,
-    /// Starts the engine afresh as `me`, knowing this side's active members and those given.
+    /// Restarts the SWIM engine in a new generation, with the currently active members plus those in `there`.
     Renew {
-        /// The new life of this node.
+        /// This node's new identity.
         me: Peer,
-        /// Members of the other side.
+        /// Members from the other side of a healed partition.
         there: Vec<Member<Peer>>,
     },
-    /// Spreads a rumour.
+    /// Queues a rumour for dissemination.
     Tell(Rumour),
-    /// Spreads the metadata of a node, in the life given.
+    /// Queues the given peer's metadata for dissemination.
     TellMetadata(Peer),
-    /// Sends a SWIM message of our own.
+    /// Sends a SWIM message that was built outside the engine.
     Send(Peer, Draft),
-    /// Tells the agents at these addresses that this life ends.
+    /// Sends this node's leave message directly to these addresses.
     SayGoodbye(Vec<SocketAddr>),
-    /// Opens a stream and asks.
+    /// Opens a connection and sends a request.
     Ask {
         /// Address to dial.
         to: SocketAddr,
         /// Request to send.
         question: Question,
-        /// Reason, by which the answer is handled.
+        /// Purpose of the request, which determines how the response is handled.
         purpose: Purpose,
     },
-    /// Schedules a tick.
+    /// Schedules a timer after a delay.
     After(Wait, Tick),
-    /// Schedules a tick for a time that is known.
+    /// Schedules a timer for a fixed time.
     At(Instant, Tick),
-    /// Begins a new chain of comparisons, the first of them soon.
+    /// Restarts the anti-entropy schedule so that the next sync happens soon.
     CompareSoon,
-    /// Suspects a member: opens a case in the detector if the engine takes the suspicion.
+    /// Suspects a member. If the SWIM engine accepts the suspicion, the failure detector starts tracking it.
     Suspect(Suspect),
-    /// Opens the case of a suspicion that the engine was given before.
+    /// Makes the failure detector track a suspicion that has already been passed to the SWIM engine.
     OpenCase(Suspect),
-    /// Calls a member failed whose suspicion has run out.
+    /// Declares a member failed because its suspicion has timed out.
     Condemn {
-        /// The member.
+        /// The suspected member.
         accused: Peer,
-        /// Incarnation at which it was suspected.
+        /// Incarnation at which the member was suspected.
         incarnation: u16,
-        /// Contact of this node with others at that time.
+        /// This node's connectivity at the time of the declaration.
         judge: Judge,
     },
-    /// Weighs the verdicts that a message of `from` brought, once all that came beside them has been taken in.
+    /// Evaluates the failure declarations in a message, after the rest of that message has been processed.
     HearVerdicts {
-        /// Sender of the message; it counts only as a member.
+        /// Sender of the message. Its declarations are ignored unless it is an active member.
         from: Peer,
-        /// Members that it calls failed.
+        /// Members that the sender declares failed.
         verdicts: Vec<Member<Peer>>,
     },
-    /// Takes note of direct contact with a node, once its message has been taken in.
+    /// Records direct contact with a node, after its message has been processed.
     NoteContact(Peer),
-    /// Takes note of the round trip of a probe.
+    /// Records the round-trip time of a probe.
     NoteRoundTrip(Peer, Duration),
-    /// Gives the caller an event.
+    /// Emits an event to the caller.
     Emit(Event),
 }
 
 impl Action {
-    /// An exchange of whole states with the node at `to`.
+    /// Returns the action that starts a full state exchange with the node at `to`.
     pub(super) fn exchange(to: SocketAddr) -> Self {
         Self::Ask { to, question: Question::State, purpose: Purpose::Exchange }
     }
 
-    /// A comparison of digests with the node at `to`.
+    /// Returns the action that starts a digest-based anti-entropy sync with the node at `to`.
     pub(super) fn compare(to: SocketAddr) -> Self {
         Self::Ask { to, question: Question::Digest, purpose: Purpose::Compare }
     }
 }
 
-/// Publicity of a member's state.
+/// Dissemination mode of a membership update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Telling {
-    /// Passed on as a rumour.
+    /// The update is gossiped as a rumour.
     Aloud,
-    /// Kept; others learn of it by comparing states.
+    /// The update is only applied locally; other nodes learn it through anti-entropy sync.
     Quiet,
 }
 
-/// Contact of a node that called another failed.
+/// This node's connectivity when it declared a member failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Judge {
-    /// It hears others.
+    /// This node was receiving messages from other members.
     Connected,
-    /// It has not heard anybody for some time, and may itself be the one that is cut off.
+    /// This node had not heard from any member for some time, so it may itself have been isolated.
     CutOff,
 }
 
-/// A reason of this node to suspect a member.
+/// A suspicion that this node raises against a member, with its evidence and origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Suspect {
     pub(super) accused: Peer,
-    /// Incarnation at which it is suspected.
+    /// Incarnation at which the member is suspected.
     pub(super) incarnation: u16,
     pub(super) evidence: Evidence,
     pub(super) source: Source,
@@ -150,82 +151,84 @@ pub(super) struct Suspect {
 /// Origin of a suspicion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
-    /// A probe of this node; others are asked to look for themselves.
+    /// This node's own probe failed. Other members are asked to confirm.
     Probe,
-    /// A look at the request of others, who have been asked already.
+    /// A confirmation probe that another node requested failed. That node has already asked other members to confirm.
     Check,
-    /// Another node's verdict, which is not believed before the suspicion has run out; others are asked.
+    /// Another node declared the member failed, which is accepted only once the suspicion times out here. Other members
+    /// are asked to confirm.
     Verdict,
 }
 
-/// Reason for which a stream is opened.
+/// The purpose of an outbound connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// A round of joining.
+    /// A dial in an automatic join round.
     Round,
-    /// An operator's request.
+    /// A join that an operator requested.
     Asked(JoinId),
-    /// An exchange of whole states: a member is missing, or its metadata is, or its picture differs from ours.
+    /// A full state exchange, because a member or its metadata is missing, or the peer's view differs from this node's.
     Exchange,
-    /// A comparison of digests.
+    /// The digest comparison that starts an anti-entropy sync.
     Compare,
-    /// An exchange of the entries by which two states differ.
+    /// An exchange of the entries in which two nodes' states differ.
     Trade,
-    /// A message about the founding.
+    /// A bootstrap protocol message.
     Founding,
-    /// A question about the keyring of this member.
+    /// A keyring request to the given member.
     Keys(KeysId, NodeId),
-    /// A ping that was not answered by datagram.
+    /// A TCP fallback for a UDP ping that got no ack.
     Ping(Peer),
-    /// A look at a member that another node suspects.
+    /// A confirmation probe of a member that another node suspects.
     Check(Peer),
-    /// A look whether a process with this node's id is there.
+    /// A check for another process that uses this node's id.
     Duplicate,
 }
 
-/// SWIM message of our own, for what the engine does not do; all of it fits one datagram.
+/// A SWIM message built outside the engine, for features that the engine lacks. It must fit in one datagram.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Draft {
     pub(super) message: Message<Peer>,
-    /// States of members.
+    /// Membership updates.
     pub(super) updates: Vec<Member<Peer>>,
-    /// Encoded items beside them.
+    /// Encoded items piggybacked after the updates.
     pub(super) items: Vec<Vec<u8>>,
 }
 
 impl Draft {
-    /// A gossip message that says no more than whose it is.
+    /// Returns an empty gossip message, which only announces the sender's identity.
     pub(super) fn header() -> Self {
         Self { message: Message::Gossip, updates: vec![], items: vec![] }
     }
 
-    /// A gossip message with one state of a member.
+    /// Returns a gossip message with one membership update.
     pub(super) fn update(member: Member<Peer>) -> Self {
         Self { message: Message::Gossip, updates: vec![member], items: vec![] }
     }
 
-    /// A gossip message with one item.
+    /// Returns a gossip message with one piggybacked item.
     pub(super) fn item(item: Vec<u8>) -> Self {
         Self { message: Message::Gossip, updates: vec![], items: vec![item] }
     }
 }
 
-/// Request of a stream. The first two are filled when they are sent, and not sent while one like them is under way.
+/// A request to send over a connection. `State` and `Digest` are encoded at send time, and skipped if an equivalent
+/// request is pending.
 #[derive(Debug)]
 pub(super) enum Question {
-    /// The whole state, in exchange for this node's.
+    /// A push/pull exchange of the full state.
     State,
-    /// A comparison of digests.
+    /// A digest comparison, the first step of an anti-entropy sync.
     Digest,
-    /// A SWIM message and its answer: the way of a ping if datagrams are lost.
+    /// A SWIM message sent over TCP, so that a ping gets through if datagrams are lost.
     Swim(Peer, Draft),
-    /// Bytes of a SWIM message that went out as a datagram before.
+    /// An encoded SWIM message that was already sent as a datagram.
     Repeated(Vec<u8>),
-    /// Anything whose bytes need nothing of other parts.
+    /// A complete request that needs no data from other components.
     Ready(Request),
 }
 
-/// Actions to carry out.
+/// The queue of pending actions.
 #[derive(Debug, Default)]
 pub(super) struct Agenda {
     next: VecDeque<Action>,
@@ -233,7 +236,7 @@ pub(super) struct Agenda {
 }
 
 impl Agenda {
-    /// Puts `actions`, in their order, before all others: what follows from an action belongs to it.
+    /// Queues `actions`, in order, ahead of all others, so that an action's consequences run directly after it.
     pub(super) fn put_first(
         &mut self,
         actions: impl IntoIterator<Item = Action, IntoIter: DoubleEndedIterator>,
@@ -243,22 +246,22 @@ impl Agenda {
         }
     }
 
-    /// Puts `actions` behind everything that the present input still brings, rumours included.
+    /// Defers `actions` until everything else caused by the current input, including rumours, has been processed.
     pub(super) fn put_last(&mut self, actions: impl IntoIterator<Item = Action>) {
         self.last.extend(actions);
     }
 
-    /// Puts `action` behind the present input's rumours, and before what was put last.
+    /// Defers `action` until the current input's rumours have been processed, but ahead of other deferred actions.
     pub(super) fn put_after_rumours(&mut self, action: Action) {
         self.last.push_front(action);
     }
 
-    /// The next action that does not wait for rumours.
+    /// Removes and returns the next action that is not deferred.
     pub(super) fn pop(&mut self) -> Option<Action> {
         self.next.pop_front()
     }
 
-    /// The next action that waits for rumours; `None` while others are to be carried out.
+    /// Removes and returns the next deferred action, or returns `None` while other actions are pending.
     pub(super) fn pop_last(&mut self) -> Option<Action> {
         if self.next.is_empty() { self.last.pop_front() } else { None }
     }

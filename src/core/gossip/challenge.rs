@@ -1,5 +1,6 @@
-//! Challenges: an address at which this node's id is said to live signs a number that it cannot have known, so that nobody is taken
-//! for a copy of this node who does not have its key. It is this process itself exactly when the number arrives here.
+//! Challenge-response check for duplicate node ids. A process that appears to use this node's id must sign a random
+//! nonce, so it counts as a duplicate only if it holds this node's key. If the nonce arrives at this process, the node
+//! has dialled itself.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -15,80 +16,82 @@ use crate::{
     signing::{Domain, NodeKey, Seal},
 };
 
-/// Most challenges that wait for an answer: anybody can say that this node's id lives somewhere.
+/// Maximum number of pending challenges. A limit is needed because any peer can claim that this node's id is in use
+/// elsewhere.
 const MAX_OPEN: usize = 8;
-/// Bytes of the number.
+/// Length of the nonce in bytes.
 const NONCE_LEN: usize = 16;
 
-/// The question to the process at an address, signed with the key that it is about: strangers are not answered.
+/// A request to prove possession of this node's key. It is signed with that key, and challenges signed with any other
+/// key are ignored.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub(super) struct Challenge {
-    /// The number to sign.
+    /// The random nonce to sign.
     #[n(0)]
     nonce: ByteArray<NONCE_LEN>,
-    /// Number of the process that asks.
+    /// Random instance id of the challenging process.
     #[n(1)]
     instance: u64,
     /// The address that was dialled: port and IP, as [`socket_bytes`] writes them.
     #[n(2)]
     dialled: ByteArray<SOCKET_LEN>,
-    /// Life of the node that asks.
+    /// Encoded identity and generation of the challenger.
     #[n(3)]
     life: ByteVec,
     #[n(4)]
     seal: Seal,
 }
 
-/// The answer, signed with the key of the node that answers.
+/// The response to a challenge, signed with the responder's node key.
 #[derive(Debug, Encode, Decode)]
 #[cbor(map)]
 pub(super) struct Proof {
-    /// Its life.
+    /// Encoded identity and generation of the responder.
     #[n(0)]
     life: ByteVec,
-    /// Number of its process.
+    /// Random instance id of the responding process.
     #[n(1)]
     instance: u64,
-    /// Set if it takes part no more.
+    /// True if the responder has stopped gossiping.
     #[n(2)]
     has_stopped: bool,
     #[n(3)]
     seal: Seal,
 }
 
-/// A process that has proven that it has this node's key.
+/// A process that has proven that it holds this node's key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Twin {
-    /// Its life.
+    /// The process's identity and generation.
     pub(super) life: Peer,
-    /// Number of its process.
+    /// The process's random instance id.
     pub(super) instance: u64,
-    /// Set if it takes part no more.
+    /// True if the process has stopped gossiping.
     pub(super) has_stopped: bool,
 }
 
 /// The process that sent a challenge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Asker {
-    /// This one.
+    /// This process, which has dialled itself.
     Myself,
-    /// Another one, which has the same key; its life.
+    /// Another process with the same node key, and its identity.
     Twin(Peer),
 }
 
 /// The outcome of a challenge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// Another process answered, and has this node's key.
+    /// Another process responded and proved that it holds this node's key.
     Twin(Twin),
-    /// This process was reached.
+    /// The challenged address leads to this process.
     Myself,
-    /// Nobody with this node's key answered.
+    /// No valid proof was received.
     Nobody,
 }
 
-/// Challenges that wait for their answers.
+/// Pending challenges, by target address.
 #[derive(Debug, Default)]
 pub(super) struct Challenges {
     open: BTreeMap<SocketAddr, Open>,
@@ -97,7 +100,7 @@ pub(super) struct Challenges {
 #[derive(Debug)]
 struct Open {
     challenge: Challenge,
-    /// Set once the number has arrived at this process.
+    /// True once this process has received the challenge itself.
     arrived: bool,
 }
 
@@ -115,12 +118,12 @@ impl Challenge {
         Self { seal, ..unsigned }
     }
 
-    /// The bytes that are signed: number, process that asks, address dialled, life.
+    /// Returns the signed bytes: nonce, challenger's instance id, dialled address and challenger's identity.
     fn content(&self) -> Vec<u8> {
         [&self.nonce[..], &self.instance.to_be_bytes(), &self.dialled[..], &self.life[..]].concat()
     }
 
-    /// The life of the process that asks, if it has this node's key.
+    /// Returns the challenger's identity if the challenge is signed with this node's key.
     pub(super) fn asker(&self, own: &NodeKey, cluster: &ClusterName) -> Option<Peer> {
         let signer = self.seal.signer(Domain::Challenge, cluster, &self.content());
         own_life(&self.life, own).filter(|_| signer == Ok(own.id()))
@@ -128,7 +131,8 @@ impl Challenge {
 }
 
 impl Challenges {
-    /// Challenges the process at `to`; `None` if too many wait for an answer. `me` is the life and the process that ask.
+    /// Creates a challenge for the process at `to`, or returns `None` if too many are pending. `me` is this process's
+    /// identity and instance id.
     pub(super) fn begin(
         &mut self,
         to: SocketAddr,
@@ -144,13 +148,13 @@ impl Challenges {
         Some(challenge)
     }
 
-    /// Takes note that a challenge has arrived at this process; returns true if it is one of its own.
+    /// Records that this process has received a challenge. Returns true if this process also sent it.
     pub(super) fn note_arrival(&mut self, challenge: &Challenge) -> bool {
         let mine = self.open.values_mut().find(|open| open.challenge == *challenge);
         mine.map(|open| open.arrived = true).is_some()
     }
 
-    /// Ends the challenge of the process at `to` with its answer, or with none.
+    /// Completes the pending challenge for `to`, verifying the proof if there is one.
     pub(super) fn end(
         &mut self,
         to: SocketAddr,
@@ -169,14 +173,14 @@ impl Challenges {
 }
 
 impl Proof {
-    /// The answer of a process.
+    /// Signs the response to a challenge. `twin` describes the responding process.
     pub(super) fn sign(key: &NodeKey, cluster: &ClusterName, challenge: &Challenge, twin: &Twin) -> Self {
         let life = life_bytes(&twin.life);
         let seal = key.seal(Domain::Proof, cluster, &content(challenge, &life, twin));
         Self { life: life.into(), instance: twin.instance, has_stopped: twin.has_stopped, seal }
     }
 
-    /// The process that answered, if it has this node's key.
+    /// Returns the responding process if the proof is signed with this node's key.
     fn verify(self, challenge: &Challenge, own: &NodeKey, cluster: &ClusterName) -> Option<Twin> {
         let Self { life: bytes, instance, has_stopped, seal } = self;
         let twin = Twin { life: own_life(&bytes, own)?, instance, has_stopped };
@@ -191,12 +195,13 @@ fn life_bytes(life: &Peer) -> Vec<u8> {
     bytes
 }
 
-/// The life in these bytes, if it is one of the node that has this key.
+/// Decodes a peer identity, and returns it only if its node id belongs to the key `own`.
 fn own_life(mut bytes: &[u8], own: &NodeKey) -> Option<Peer> {
     get_peer(&mut bytes).ok().filter(|life| life.id == own.id())
 }
 
-/// The bytes that are signed: number, process of the asker, address dialled, process, whether it has stopped, life.
+/// Returns the bytes that a proof signs: nonce, dialled address, challenger's and responder's instance ids, stopped
+/// flag and responder's identity.
 fn content(challenge: &Challenge, life: &[u8], twin: &Twin) -> Vec<u8> {
     let Challenge { nonce, instance, dialled, .. } = challenge;
     let numbers = [instance.to_be_bytes(), twin.instance.to_be_bytes()].concat();
@@ -221,7 +226,7 @@ mod tests {
         }
     }
 
-    /// A challenge by the process of this number at node 1.
+    /// Starts a challenge from the process of node 1 that has the given instance id.
     fn begin(
         challenges: &mut Challenges,
         to: SocketAddr,
@@ -262,7 +267,7 @@ mod tests {
         assert_eq!(forged.asker(&key(1), &cluster()), None);
     }
 
-    /// By a hairpin, a floating address, or the other family.
+    /// A node can reach itself through NAT hairpinning, a floating address or its other IP family.
     #[test]
     fn a_number_that_arrives_here_came_to_this_process() {
         let (mut challenges, mut rng) = (Challenges::default(), StdRng::seed_from_u64(1));

@@ -1,4 +1,4 @@
-//! Time and chance: one queue for the engine's timers and our own, the dice, and the pauses of this process.
+//! The timer queue shared by the SWIM engine and the other gossip components, the RNG, and detection of process pauses.
 
 use std::{
     collections::BTreeMap,
@@ -12,62 +12,62 @@ use rand::{RngExt as _, rngs::StdRng};
 use super::peer::Peer;
 use crate::node::NodeId;
 
-/// Something that happens when its time comes.
+/// A timer event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Tick {
-    /// A timer of the engine.
+    /// One of the SWIM engine's timers.
     Swim(Timer<Peer>),
-    /// The running round of joining dials its next addresses.
+    /// Dials the next batch of addresses in the current join round.
     Widen,
-    /// A new round of joining begins, if this node is alone.
+    /// Starts a new join round if this node is alone.
     JoinRound,
-    /// One failed member or unseen seed is dialled.
+    /// Dials one failed member, or one seed that is not a member.
     Heal,
-    /// The state is compared with that of one random member, if this chain of comparisons is the newest.
+    /// Starts an anti-entropy sync with a random member, unless this schedule has been superseded.
     Compare(Chain),
-    /// A member is asked for records that are missing.
+    /// Asks a member for missing metadata records.
     AskRecords,
-    /// An address is dialled.
+    /// Starts a full state exchange with this address.
     Reach(SocketAddr),
-    /// A suspicion may have run out.
+    /// Checks whether the suspicion of this member has timed out.
     Verdict(NodeId),
-    /// The accused has had the time to refute another node's verdict.
+    /// Ends the time that a member has to refute another node's failure declaration.
     Sentence {
-        /// The accused.
+        /// The member that was declared failed.
         accused: Peer,
-        /// Incarnation at which it was called failed.
+        /// Incarnation at which the member was declared failed.
         incarnation: u16,
     },
-    /// The time for looking at a member that others suspect is over.
+    /// Times out the confirmation probe of a member that another node suspects.
     CheckEnds(NodeId),
-    /// The peer that asked for help with its probe is told that no answer came.
+    /// Sends a nack to a peer whose indirect probe got no response from its target.
     Nack {
-        /// The peer that asked.
+        /// The peer that requested the indirect probe.
         asker: Peer,
-        /// Target of its probe.
+        /// Target of the probe.
         target: NodeId,
-        /// Number of its probe.
+        /// Sequence number of the probe.
         number: u8,
     },
-    /// A member may be degraded no more.
+    /// Checks whether a member is still degraded (flapping).
     Refresh(NodeId),
-    /// A life that is over may be so for long enough to be taken off the view.
+    /// Removes a failed or departed member from the member table if it has been absent long enough.
     Reap(Peer),
-    /// The process that has this node's id is asked whether it is still there.
+    /// Checks whether the other process that uses this node's id is still running.
     Duplicate,
-    /// Streams that were given up are to be ended.
+    /// Fails the requests that were dropped from the dial queue.
     GivenUp,
-    /// One more round of the goodbye.
+    /// Gossips this node's leave message again. Holds the round number.
     Goodbye(u8),
 }
 
-/// Number of a chain of comparisons; a later one makes those before it void.
+/// Sequence number of an anti-entropy schedule. Starting a new schedule invalidates the timers of earlier ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Chain(pub(super) u32);
 
 impl Tick {
-    /// Order among ticks due at one moment; the lowest goes first. The engine wants the indirect stage of a probe before
-    /// the next probe, even if both are late.
+    /// Returns the priority among timers due at the same instant, lowest first. The SWIM engine requires a probe's
+    /// indirect stage to run before the next probe, even if both are late.
     fn rank(&self) -> u8 {
         match self {
             Self::Swim(Timer::SendIndirectProbe { .. }) => 0,
@@ -96,58 +96,58 @@ impl Tick {
     }
 }
 
-/// Time to wait, with or without dice.
+/// A delay, with optional random jitter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wait {
-    /// Just this long.
+    /// Exactly this duration.
     Exactly(Duration),
-    /// Half to one and a half of it, so that nodes fall out of step.
+    /// Between 0.5 and 1.5 times this duration, so that nodes do not stay synchronised.
     Around(Duration),
-    /// A tenth more or less than it, so that nodes fall out of step slowly.
+    /// This duration plus or minus 10%, so that nodes slowly drift out of sync.
     About(Duration),
-    /// A random share of it, so that many nodes that react to one event do not react together.
+    /// Between zero and this duration, so that nodes reacting to the same event do not all act at once.
     Within(Duration),
 }
 
-/// Delay of a timer from which on the process counts as too busy: four times what scheduling in a virtual machine costs.
+/// Timer lateness above which the process counts as overloaded: four times the scheduling delay of a virtual machine.
 const LATE: Duration = Duration::from_millis(250);
 
-/// Queue of ticks, and the dice.
+/// The timer queue and the RNG.
 #[derive(Debug)]
 pub(super) struct Clock {
     queue: Queue,
     rng: StdRng,
-    /// Time at which this process last noticed that it had been paused.
+    /// Time at which this process last detected that it had been paused.
     stalled: Option<Instant>,
-    /// Number of pauses noticed since the start.
+    /// Number of process pauses detected since startup.
     stalls: u64,
-    /// Time at which ticks were last looked at.
+    /// Time of the most recent poll for due timers.
     latest: Instant,
 }
 
-/// Result of a look at how late the next tick is.
+/// Classification of how overdue the next timer is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lateness {
-    /// It is in time.
+    /// The timer is on time.
     InTime,
-    /// This node is slow.
+    /// The timer is late enough to indicate that this node is overloaded.
     Slow,
-    /// This process was paused for so long that it may have missed answers.
+    /// The process was paused for this long and may have missed acks.
     Paused(Duration),
 }
 
 impl Clock {
-    /// A clock without ticks that throws the dice of `rng`.
+    /// Creates an empty timer queue that draws jitter from `rng`.
     pub(super) fn new(rng: StdRng, now: Instant) -> Self {
         Self { queue: Queue::default(), rng, stalled: None, stalls: 0, latest: now }
     }
 
-    /// The time, as far as it is known without being told.
+    /// Returns the time of the most recent poll for due timers, for callers that are not passed the current time.
     pub(super) fn latest(&self) -> Instant {
         self.latest
     }
 
-    /// Dice for whoever has to choose.
+    /// Returns the RNG that the gossip components share.
     pub(super) fn rng(&mut self) -> &mut StdRng {
         &mut self.rng
     }
@@ -172,46 +172,47 @@ impl Clock {
         }
     }
 
-    /// Time of the next tick.
+    /// Returns the deadline of the next timer.
     pub(super) fn next(&self) -> Option<Instant> {
         self.queue.next()
     }
 
-    /// True if this tick is due by `at`.
+    /// Returns true if `tick` is scheduled at or before `at`.
     pub(super) fn is_due_by(&self, tick: &Tick, at: Instant) -> bool {
         self.queue.ticks.iter().take_while(|((due, ..), _)| *due <= at).any(|(_, due)| due == tick)
     }
 
-    /// The next tick that is due by `now`.
+    /// Removes and returns the next timer that is due at `now`.
     pub(super) fn pop_due(&mut self, now: Instant) -> Option<Tick> {
         self.latest = now;
         self.queue.pop_due(now)
     }
 
-    /// Postpones all ticks of this kind to the time of the last of them, so that they share a wake-up, and at least to `from` and a random
-    /// share of `spread`.
+    /// Postpones all timers that match `is_one` to a common deadline, so that they share one wake-up. The deadline is
+    /// the latest of theirs, but no earlier than `from` plus a random fraction of `spread`.
     pub(super) fn put_off(&mut self, is_one: impl Fn(&Tick) -> bool, from: Instant, spread: Duration) {
         let ticks = self.queue.take(is_one);
         let at = ticks.iter().map(|(at, _)| *at).fold(from + self.draw(Wait::Within(spread)), Instant::max);
         ticks.into_iter().for_each(|(_, tick)| self.queue.schedule(at, tick));
     }
 
-    /// Has all ticks of this kind happen at `at`, unless they were due before: how late they are tells of a pause.
+    /// Brings all timers that match `is_one` forward to `at`. Earlier deadlines are kept, because their lateness
+    /// reveals a process pause.
     pub(super) fn hasten(&mut self, is_one: impl Fn(&Tick) -> bool, at: Instant) {
         self.queue.take(is_one).into_iter().for_each(|(due, tick)| self.queue.schedule(due.min(at), tick));
     }
 
-    /// Forgets the engine's timers: a new engine has timers of its own.
+    /// Cancels the SWIM engine's timers. A restarted engine schedules its own.
     pub(super) fn forget_engine(&mut self) {
         self.queue.ticks.retain(|_, tick| !matches!(tick, Tick::Swim(_)));
     }
 
-    /// Forgets all ticks.
+    /// Cancels all timers.
     pub(super) fn clear(&mut self) {
         self.queue.ticks.clear();
     }
 
-    /// Looks how late the next tick is, and takes note of a pause, which a delay above `stall` is.
+    /// Classifies how overdue the next timer is. A delay above `stall` is recorded as a process pause.
     pub(super) fn note_lateness(&mut self, stall: Duration, now: Instant) -> Lateness {
         let late = self.next().map_or(Duration::ZERO, |due| now.saturating_duration_since(due));
         if late > stall {
@@ -225,18 +226,18 @@ impl Clock {
         }
     }
 
-    /// True if this process noticed a pause less than `within` ago.
+    /// Returns true if a process pause was detected less than `within` ago.
     pub(super) fn has_stalled(&self, within: Duration, now: Instant) -> bool {
         self.stalled.is_some_and(|at| now.saturating_duration_since(at) < within)
     }
 
-    /// Number of pauses noticed since the start.
+    /// Returns the number of process pauses detected since startup.
     pub(super) fn stalls(&self) -> u64 {
         self.stalls
     }
 }
 
-/// Ticks by time, then rank, then order of arrival: the same in every run.
+/// Timers ordered by deadline, then priority, then insertion order, so that runs are deterministic.
 #[derive(Debug, Default)]
 struct Queue {
     ticks: BTreeMap<(Instant, u8, u64), Tick>,

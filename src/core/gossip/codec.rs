@@ -1,24 +1,25 @@
-//! The engine's messages as bytes: fixed layouts, every read length-checked, nothing allocated.
+//! Binary encoding of SWIM messages. The codec uses fixed layouts, checks the length of every read and does not
+//! allocate.
 
 use bytes::{Buf, BufMut};
 use foca::{Header, Member, Message, State};
 
 use super::peer::{MAX_PEER_LEN, Peer, PeerError, get_life, get_peer, put_life, put_peer};
 
-/// Reads and writes the engine's headers and members.
+/// The codec for the SWIM engine's message headers and membership updates.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SwimCodec;
 
-/// Reason for which a message of the engine could not be written or read.
+/// An error encoding or decoding a SWIM message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum CodecError {
     /// The buffer is full.
     #[error("no room left")]
     Full,
-    /// The bytes are no peer.
+    /// The input is truncated or contains an invalid peer identity.
     #[error(transparent)]
     Peer(#[from] PeerError),
-    /// A tag that no agent writes.
+    /// An unknown message type or member state tag.
     #[error("unknown {0}")]
     Unknown(&'static str),
 }
@@ -29,7 +30,8 @@ impl From<bytes::TryGetError> for CodecError {
     }
 }
 
-/// Source with address, its incarnation, destination without address, then tag, probe number and one more peer.
+/// Maximum header length: source with address, source incarnation, destination without address, type tag, probe number
+/// and one more peer.
 const MAX_HEADER_LEN: usize = MAX_PEER_LEN + 2 + 24 + 1 + 1 + MAX_PEER_LEN;
 
 impl foca::Codec<Peer> for SwimCodec {
@@ -113,13 +115,13 @@ impl foca::Codec<Peer> for SwimCodec {
     }
 }
 
-/// Appends an item to a message.
+/// Appends a length-prefixed piggybacked item to a message.
 pub(super) fn put_item(item: &[u8], message: &mut Vec<u8>) {
     message.put_u16(u16::try_from(item.len()).unwrap_or(0));
     message.put_slice(item);
 }
 
-/// Position of the destination: behind the source and its incarnation.
+/// Returns the offset of the destination field, which follows the source and its incarnation.
 fn destination_at(message: &[u8]) -> Option<usize> {
     let source = match message.get(24)? {
         4 => 24 + 1 + 4 + 2,
@@ -133,11 +135,11 @@ fn fingerprint(life: &[u8]) -> [u8; 4] {
     crc32fast::hash(life).to_be_bytes()
 }
 
-/// Bytes that a message is shorter on the network.
+/// Number of bytes that `shorten` removes from a message.
 pub(super) const SHORTENED: usize = 20;
 
-/// Shortens a message for the network: four bytes of checksum go in place of the twenty-four of the destination, which only
-/// has to tell whether the message is for the life of the node that gets it.
+/// Replaces a message's 24-byte destination with a 4-byte checksum for transmission. The receiver only needs to check
+/// that the message is addressed to its current generation.
 pub(super) fn shorten(message: &[u8]) -> Vec<u8> {
     let at = destination_at(message).expect("the codec wrote it");
     let (before, rest) = message.split_at(at);
@@ -145,7 +147,7 @@ pub(super) fn shorten(message: &[u8]) -> Vec<u8> {
     [before, &fingerprint(destination), after].concat()
 }
 
-/// The whole message; empty if it is not for `me`, `None` if it is cut short.
+/// Reverses `shorten`. Returns an empty message if the destination is not `me`, or `None` if the input is truncated.
 pub(super) fn restore(short: &[u8], me: &Peer) -> Option<Vec<u8>> {
     let mut destination = Vec::with_capacity(24);
     put_life(me, &mut destination);

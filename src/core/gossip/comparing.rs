@@ -1,5 +1,5 @@
-//! Comparisons with others over streams: they make good what rumours missed, and if so many nodes join at once that there
-//! would be more rumours than the network can carry, they do most of the work.
+//! Anti-entropy (push/pull) sync over TCP, which repairs what gossip missed. If so many nodes join at once that the
+//! network cannot carry all the rumours, sync does most of the dissemination.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -17,54 +17,57 @@ use super::{
 };
 use crate::node::NodeId;
 
-/// Numbers of rumours that may wait to be passed on; introductions beyond that are left to the comparisons. Each goes out a
-/// dozen to two dozen times, and each of the thirty datagrams a second of `lan` holds 33 updates or five items with signed metadata:
-/// either queue lasts three to five seconds in the largest cluster. Without a bound, each of 10,000 that join at once would pass the
-/// others' introductions on for half an hour.
+/// Rumour queue lengths at which new members are no longer gossiped and are left to anti-entropy sync. Each rumour is
+/// sent 12 to 24 times, and the `lan` profile sends 30 datagrams a second, each holding 33 updates or five signed
+/// metadata items. Either queue therefore drains in three to five seconds in the largest cluster. Without a limit, each
+/// of 10,000 nodes joining at once would gossip the others' joins for half an hour.
 const CROWDED: Backlog = Backlog { updates: 128, items: 32 };
-/// Shortest wait between two questions for what is missing: a comparison takes two round trips, of a quarter of a second at worst.
+/// Minimum delay between requests for missing records. A sync takes two round trips, of a quarter of a second at worst.
 const SOONEST_ASKED_AGAIN: Duration = Duration::from_millis(250);
-/// Longest wait between them: as seldom as a join whose seeds do not answer.
+/// Maximum delay between requests for missing records, similar to the retry interval of a join whose seeds do not
+/// respond.
 const LATEST_ASKED_AGAIN: Duration = Duration::from_secs(2);
 
-/// Schedule of comparisons and of questions for what is missing.
+/// The schedule of anti-entropy syncs and of requests for missing metadata records.
 #[derive(Debug)]
 pub(super) struct Comparing {
-    /// Time between the scheduled comparison and the one after it.
+    /// Delay between the scheduled sync and the one after it.
     interval: Duration,
-    /// Chain of comparisons that counts; ticks of an older one are void.
+    /// Sequence number of the current schedule. Timers of earlier schedules are ignored.
     chain: Chain,
     /// Set while the rumour queue is full; new members are then announced by state comparison only.
     crowded: bool,
     missing: Missing,
-    /// A node that knows more than was asked of it, and the hashes of that.
+    /// The peer of a sync that takes several exchanges, and the hashes of the entries still to be requested from it.
     knows_more: Option<(SocketAddr, Vec<EntryHash>)>,
 }
 
-/// The rest of a difference that took more than one trade.
+/// The next step of a sync whose difference did not fit in one exchange.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Rest {
-    /// These entries are asked for next.
+    /// Request the entries with these hashes.
     Wanted(Vec<EntryHash>),
-    /// All were asked for. The other node may have learnt more meanwhile, which a new comparison shows.
+    /// All entries have been requested. Compare digests again, because the peer may have learnt more in the meantime.
     Unknown,
 }
 
-/// Schedule of questions for what has not come: members' metadata, and proofs of lives of which others speak.
+/// Retry state for fetching missing records: members' metadata, and signed proofs of generations that peers have
+/// mentioned.
 #[derive(Debug, Default)]
 struct Missing {
-    /// Set while a timer for the next question runs.
+    /// True while a timer for the next request is scheduled.
     is_due: bool,
-    /// The last one who spoke of a life that is not proven.
+    /// Address of the last peer that mentioned a generation for which this node has no proof.
     speaker: Option<SocketAddr>,
-    /// Number of records at the last question.
+    /// Number of records known at the last request.
     known: usize,
-    /// Wait after that question.
+    /// Delay chosen after the last request.
     wait: Duration,
 }
 
 impl Missing {
-    /// Wait after a question: twice as long each time that nothing has come of it.
+    /// Returns the delay before the next request. It doubles, up to a limit, while the number of known records stays
+    /// the same.
     fn next_wait(&mut self, known: usize) -> Duration {
         let has_changed = std::mem::replace(&mut self.known, known) != known;
         self.wait = if has_changed { SOONEST_ASKED_AGAIN } else { (self.wait * 2).min(LATEST_ASKED_AGAIN) };
@@ -72,7 +75,7 @@ impl Missing {
     }
 }
 
-/// A comparison to schedule.
+/// An anti-entropy sync to be scheduled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Scheduled {
     pub(super) after: Duration,
@@ -80,7 +83,7 @@ pub(super) struct Scheduled {
 }
 
 impl Comparing {
-    /// A schedule that begins with one comparison a period.
+    /// Creates a schedule with one sync per `compare_period`.
     pub(super) fn new(timing: &Timing) -> Self {
         Self {
             interval: timing.compare_period,
@@ -91,29 +94,30 @@ impl Comparing {
         }
     }
 
-    /// The next comparison of the chain: soon after the first, then ever later, up to once a period.
+    /// Returns the next sync to schedule. The interval doubles each time, up to `compare_period`.
     pub(super) fn next(&mut self, timing: &Timing) -> Scheduled {
         let after = self.interval;
         self.interval = (after * 2).min(timing.compare_period);
         Scheduled { after, chain: self.chain }
     }
 
-    /// The first comparison of a new chain, which comes soon: this node has joined, or a difference was found.
+    /// Restarts the schedule with short intervals and returns its first sync. Used after joining or after a difference
+    /// is found.
     pub(super) fn begin_chain(&mut self, timing: &Timing) -> Scheduled {
         self.chain = Chain(self.chain.0 + 1);
-        // The first partner may lack the same entries, so that the second comes soon, too.
+        // The first sync partner may lack the same entries, so the second sync also comes soon.
         self.interval = timing.gossip_period * 5 / 2;
-        // A round of rumours has gone by, and everybody has heard of most.
+        // Wait for one gossip round, which delivers most updates anyway.
         Scheduled { after: timing.gossip_period, chain: self.chain }
     }
 
-    /// True if ticks of `chain` count.
+    /// Returns true if `chain` is the current schedule.
     pub(super) fn is_current(&self, chain: Chain) -> bool {
         chain == self.chain
     }
 
-    /// Takes note of the rumours that wait. Once their queue is full, introductions are not queued any more, and a chain
-    /// of comparisons begins.
+    /// Checks the rumour queue. When it becomes full, new members are no longer gossiped, so an early sync is
+    /// scheduled.
     pub(super) fn note_backlog(&mut self, backlog: Backlog, out: &mut Vec<Action>) {
         let crowded = room_for_rumours(backlog) == 0;
         if crowded != std::mem::replace(&mut self.crowded, crowded) && crowded {
@@ -121,28 +125,28 @@ impl Comparing {
         }
     }
 
-    /// Sees to it that metadata is asked for that does not come by itself within one round of rumours, with the news of its owner or
-    /// shortly after it.
+    /// Schedules a request for a member's metadata, in case it does not arrive by gossip within one round.
     pub(super) fn note_missing(&mut self, timing: &Timing, out: &mut Vec<Action>) {
         self.ask_after(timing.gossip_period, out);
     }
 
-    /// Sees to it that proofs which do not come by themselves are asked for, of whoever spoke of lives that lack them.
+    /// Records that `speaker` mentioned a generation with no signed proof, and schedules a request for the proof.
     pub(super) fn note_unproven(&mut self, speaker: SocketAddr, timing: &Timing, out: &mut Vec<Action>) {
         self.missing.speaker = Some(speaker);
         self.ask_after(timing.gossip_period, out);
     }
 
-    /// Returns the first entries to ask the node at `to` for, and keeps the others for the next trades. A comparison before each
-    /// trade would cost three times the bytes of the entries themselves among 10,000 members.
+    /// Returns the first batch of entries to request from `to` and saves the rest for later exchanges. With 10,000
+    /// members, comparing hashes before each batch would cost three times as many bytes as the entries themselves.
     pub(super) fn begin_trades(&mut self, to: SocketAddr, mut wanted: Vec<EntryHash>) -> Vec<EntryHash> {
         let first = take_some(&mut wanted);
         self.knows_more = (!wanted.is_empty()).then_some((to, wanted));
         first
     }
 
-    /// Takes the next question for the node at `to`, which has answered; `None` if there is none. After a trade that brought no news
-    /// the next would not either: two nodes may know the same members in other lives.
+    /// Returns the next step of the sync with `to` after it has responded, or `None` if the sync is finished. The sync
+    /// also ends if the last exchange changed nothing, because two nodes may keep different generations of the same
+    /// members.
     pub(super) fn take_rest(&mut self, to: SocketAddr, brought_news: bool) -> Option<Rest> {
         let (_, mut wanted) = self.knows_more.take_if(|(known, _)| *known == to).filter(|_| brought_news)?;
         if wanted.is_empty() {
@@ -153,9 +157,9 @@ impl Comparing {
         Some(Rest::Wanted(next))
     }
 
-    /// Picks a node to compare states with for the sake of what is missing, and asks again until all has come or the members
-    /// are gone: one that spoke of a life that is not proven, or a member whose metadata has not come. If many have joined at
-    /// once, what one of them brings is what most lack.
+    /// Picks a node to sync with in order to fetch missing records: a member whose metadata is missing, or the peer
+    /// that mentioned an unproven generation. Schedules a retry while there are candidates. After a mass join, one sync
+    /// supplies most of the missing records.
     pub(super) fn choose_asked(
         &mut self,
         facts: &Facts<'_>,
@@ -180,15 +184,15 @@ impl Comparing {
     }
 }
 
-/// Number of introductions that may still be passed on.
+/// Returns how many more new members can be gossiped before the rumour queue counts as full.
 pub(super) fn room_for_rumours(backlog: Backlog) -> usize {
     CROWDED.updates.saturating_sub(backlog.updates).min(CROWDED.items.saturating_sub(backlog.items))
 }
 
-/// Entries that another node lacks, and hashes of those that this node lacks, from the hashes that the other sent, sorted.
+/// Compares the peer's sorted entry hashes with the local member table, and returns what each side lacks.
 ///
-/// Each node begins at its own place. If all took the same ones first, all would lack the same others, and would have to have them from
-/// the one or two who know them.
+/// Each node starts at an offset derived from its id. If all nodes fetched the same entries first, they would all lack
+/// the same remainder and would have to fetch it from the one or two nodes that have it.
 pub(super) fn difference(theirs: &[EntryHash], roster: &Roster, me: NodeId) -> Difference {
     let mut ours: Vec<_> = roster.hashes().map(|(_, hash)| hash).collect();
     ours.sort_unstable();
@@ -199,36 +203,36 @@ pub(super) fn difference(theirs: &[EntryHash], roster: &Roster, me: NodeId) -> D
     Difference { lacking: take_some(&mut lacking).into_iter().collect(), wanted }
 }
 
-/// A sorted list from this place on, and round to it again.
+/// Rotates a sorted list so that it starts at `place` and wraps around.
 fn beginning_at<T: Ord>(place: T, mut sorted: Vec<T>) -> Vec<T> {
     let first = sorted.partition_point(|one| *one < place);
     sorted.rotate_left(first);
     sorted
 }
 
-/// Takes as many from the front as are looked at in one frame.
+/// Removes and returns as many leading elements as one frame may carry.
 fn take_some<T>(all: &mut Vec<T>) -> Vec<T> {
     all.drain(..all.len().min(MAX_TOLD_AT_ONCE)).collect()
 }
 
-/// The members whose entries have these hashes, which are sorted.
+/// Returns the members whose entry hashes are in `wanted`, which must be sorted.
 pub(super) fn asked_for(wanted: &[EntryHash], roster: &Roster) -> BTreeSet<NodeId> {
     let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else { return BTreeSet::new() };
-    // The hashes of one trade lie close together, which spares nearly all entries the search.
+    // The hashes in one batch lie in a narrow range, so this check avoids the binary search for nearly all entries.
     let near = roster.hashes().filter(|(_, hash)| hash.wrapping_sub(*first) <= last - first);
     near.filter(|(_, hash)| wanted.binary_search(hash).is_ok()).map(|(id, _)| id).collect()
 }
 
-/// Difference between two states.
+/// The difference between this node's state and a peer's.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Difference {
-    /// Members of which the other node lacks the entry, as many as are told at once.
+    /// Members whose entries the peer lacks, limited to one batch.
     pub(super) lacking: BTreeSet<NodeId>,
-    /// Hashes of all entries that this node lacks, in the order in which it asks for them.
+    /// Hashes of all entries that this node lacks, in the order in which to request them.
     pub(super) wanted: Vec<EntryHash>,
 }
 
-/// Answers another node's comparison of digests.
+/// Answers a peer's digest: either confirms that the states match or returns the hashes of all local entries.
 pub(super) fn answer(theirs: EntryHash, roster: &Roster) -> Reply {
     if theirs == roster.digest() {
         Reply::Same
@@ -243,7 +247,7 @@ mod tests {
 
     use super::{super::fixture::View, *};
 
-    /// A record that never comes does not make the next one wait.
+    /// A record that never arrives must not delay requests for other records.
     #[test]
     fn the_wait_for_records_begins_anew_once_one_has_come() {
         let mut missing = Missing::default();
@@ -263,8 +267,8 @@ mod tests {
         assert_eq!(out.len(), 2);
     }
 
-    /// When all took the same ones first, three hundred that joined at once sent 1.8 GB in seven seconds: what all lacked then, only
-    /// the first of them knew.
+    /// If all nodes request the same entries first, only one node has the remainder. With 300 nodes joining at once,
+    /// that causes 1.8 GB of traffic in seven seconds.
     #[test]
     fn of_much_that_is_missing_each_node_asks_for_another_part() {
         let view = View::of([]);
@@ -276,7 +280,7 @@ mod tests {
             BTreeSet::from_iter(take_some(&mut wanted))
         };
         assert!(wanted(1).is_disjoint(&wanted(100)));
-        // Round to the first ones again.
+        // The order wraps around to the lowest hashes.
         assert!(wanted(255).contains(&0));
     }
 

@@ -1,6 +1,6 @@
-//! Positions of this node and its peers in the network, learnt from the round trips of probes: Vivaldi, after Dabek, Cox,
-//! Kaashoek and Morris, "Vivaldi: A Decentralized Network Coordinate System" (SIGCOMM 2004), with heights. A peer's word
-//! about itself is not trusted further than one measured round trip bears it out.
+//! Network coordinates of this node and its peers, estimated from probe round-trip times. Implements Vivaldi with
+//! heights: Dabek, Cox, Kaashoek and Morris, "Vivaldi: A Decentralized Network Coordinate System" (SIGCOMM 2004). A
+//! peer's self-reported coordinate is trusted only as far as a measured round trip supports it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,51 +14,52 @@ use crate::{
     wire::MAX_PAYLOAD,
 };
 
-/// Share of a surprise by which one round trip moves the node and its error; the paper's `c_c` and `c_e`.
+/// Fraction of the prediction error by which one sample adjusts the position and the error estimate; the paper's `c_c`
+/// and `c_e`.
 const GAIN: f64 = 0.25;
-/// Smallest error that any node is taken to have, whatever it says: round trips vary by more.
+/// Lower bound on any node's error estimate, whatever it reports. Real round-trip times vary by more than this.
 const SUREST: f64 = 0.02;
-/// Largest surprise of a round trip, as a multiple of the error that the node expects of itself. A peer that lies moves a
-/// well-placed node little; if the network has really changed, every round trip surprises, and the error grows until the
-/// node follows.
+/// Cap on a sample's relative error, as a multiple of this node's own error estimate. It keeps a lying peer from moving
+/// a converged node far. If the network really changes, every sample is off, and the error estimate grows until the
+/// node adapts.
 const MOST_SURPRISE: f64 = 3.0;
-/// Shortest access line, so that heights never vanish altogether and can grow again; as in Serf.
+/// Minimum height (access link latency) in seconds, so that heights never reach zero and can grow again; as in Serf.
 const LOWEST: f64 = 10e-6;
-/// Share by which each round trip draws the whole space back to its origin, so that it does not drift away: a thousandth of
-/// the distance that a round trip can move.
+/// Fraction by which each sample pulls the position towards the origin to prevent drift: a thousandth of the distance
+/// that a sample can move it.
 const GRAVITY: f64 = 1e-4;
-/// Longest round trip that counts: a longer one says that a process was paused, not where it is; as in Serf.
+/// Longest round-trip time that is accepted. A longer one indicates a process pause, not network distance; as in Serf.
 const LONGEST: Duration = Duration::from_secs(10);
-/// Number of round trips of which the median counts, so that one that was late does not; as in Serf.
+/// Number of samples in the median filter that discards a single delayed round trip; as in Serf.
 const FILTER: usize = 3;
-/// Movement after which a peer is told again.
+/// Distance that this node's coordinate must move before it is sent to a peer again.
 const MOVED: Duration = Duration::from_micros(250);
-/// Share of the round trip to the peer that is added to that movement.
+/// Fraction of the round-trip time to the peer that is added to the `MOVED` threshold.
 const MOVED_SHARE: f64 = 0.05;
-/// Number of answers after which a peer is told again anyway, for datagrams get lost.
+/// Number of acks after which the coordinate is resent even if it has not moved, because datagrams can be lost.
 const REPEAT: u8 = 16;
 
-/// Position of this node, and those of its peers.
+/// The network coordinates of this node and its peers.
 #[derive(Debug)]
 pub(super) struct Coordinates {
     position: [f64; DIMENSIONS],
     height: f64,
     error: f64,
-    /// Dice of its own, so that the rest of the machine takes the same course with and without coordinates.
+    /// A separate RNG, so that coordinates do not affect the random choices of the other gossip components.
     rng: StdRng,
-    /// Position as it is told; none before the first round trip.
+    /// The coordinate published to peers, or `None` before the first round trip.
     own: Option<Coordinate>,
     known: BTreeMap<NodeId, PeerPosition>,
 }
 
-/// A peer's position, and the position that it was told.
+/// Per-peer state: the peer's coordinate, recent round-trip times, and the coordinate last sent to it.
 #[derive(Debug, Default)]
 struct PeerPosition {
     coordinate: Option<Coordinate>,
-    /// Last round trips, the newest first.
+    /// Recent round-trip times, newest first.
     recent: Vec<Duration>,
     told: Option<(Peer, Coordinate)>,
-    /// Number of answers to it since it was told.
+    /// Number of acks sent to the peer since it was last sent this node's coordinate.
     answers: u8,
 }
 
@@ -71,28 +72,28 @@ impl PeerPosition {
 }
 
 impl Coordinates {
-    /// A node that knows nothing of its position.
+    /// Creates the initial state, at the origin and with maximum error.
     pub(super) fn new(rng: StdRng) -> Self {
         let position = [0.0; DIMENSIONS];
         Self { position, height: LOWEST, error: 1.0, rng, own: None, known: BTreeMap::new() }
     }
 
-    /// Position of this node; `None` before its first round trip to a peer that has a coordinate.
+    /// Returns this node's coordinate, or `None` before the first measured round trip.
     pub(super) fn own(&self) -> Option<Coordinate> {
         self.own
     }
 
-    /// Position of a peer by its own account.
+    /// Returns the coordinate that a peer last reported.
     pub(super) fn of(&self, id: &NodeId) -> Option<Coordinate> {
         self.known.get(id)?.coordinate
     }
 
-    /// Takes note of a peer's account of its position.
+    /// Stores the coordinate that a peer reported.
     pub(super) fn note(&mut self, id: NodeId, coordinate: Coordinate) {
         self.known.entry(id).or_default().coordinate = Some(coordinate);
     }
 
-    /// Takes note of a round trip to a peer.
+    /// Records a round-trip time to a peer and updates this node's coordinate.
     pub(super) fn measure(&mut self, id: NodeId, rtt: Duration) {
         if rtt > LONGEST {
             return;
@@ -102,18 +103,20 @@ impl Coordinates {
         known.recent.insert(0, rtt);
         let theirs = known.coordinate;
         let rtt = known.filtered().unwrap_or(rtt).as_secs_f64().max(LOWEST);
-        // One node has to begin: next to a peer that does not know its position, a node is at the origin.
+        // If the peer has no coordinate yet, publish the current position (initially the origin): one node has to go
+        // first.
         if let Some(theirs) = theirs {
             self.move_by(rtt, &theirs);
         }
         self.own = Coordinate::new(self.position, self.height, self.error).ok();
         if self.own.is_none() {
-            // Pushed out of the space: begin again.
+            // The coordinate is out of range, so reset it.
             (self.position, self.height, self.error) = ([0.0; DIMENSIONS], LOWEST, 1.0);
         }
     }
 
-    /// Moves this node by the algorithm of the paper's figure 3, with bounds.
+    /// Updates this node's position with the algorithm in figure 3 of the Vivaldi paper, limiting the effect of one
+    /// sample.
     fn move_by(&mut self, rtt: f64, theirs: &Coordinate) {
         let place = theirs.position();
         let apart = distance(&self.position, &place);
@@ -133,7 +136,7 @@ impl Coordinates {
         }
     }
 
-    /// Unit vector away from `place`; in any direction if this node is just there.
+    /// Returns the unit vector pointing away from `place`, or a random one if this node is at `place`.
     fn direction(&mut self, place: &[f64; DIMENSIONS], apart: f64) -> [f64; DIMENSIONS] {
         if apart > LOWEST / 10.0 {
             let mut away = self.position;
@@ -145,8 +148,8 @@ impl Coordinates {
         random.map(|axis| axis / length)
     }
 
-    /// Appends this node's position to a message that acknowledges a ping, if the peer has not heard of it. It comes last,
-    /// so that an agent that does not know the item has taken in all others before it.
+    /// Appends this node's coordinate to an ack if the peer needs an update. The item goes last, so that an agent that
+    /// does not support it has already processed all other items.
     pub(super) fn append_to(&mut self, sent: &mut Sent) {
         let fits = sent.bytes.len() + 2 + 1 + Coordinate::LEN <= MAX_PAYLOAD;
         if fits
@@ -157,7 +160,8 @@ impl Coordinates {
         }
     }
 
-    /// The position to tell `peer` with an answer, if it would be news.
+    /// Returns the coordinate to include in an ack to `peer`, or `None` if the peer's copy is still accurate and
+    /// recent.
     fn tell(&mut self, peer: &Peer) -> Option<Coordinate> {
         let own = self.own?;
         let known = self.known.entry(peer.id).or_default();
@@ -173,13 +177,13 @@ impl Coordinates {
         Some(own)
     }
 
-    /// Forgets peers that are no longer known.
+    /// Drops the state of peers for which `known` returns false.
     pub(super) fn retain(&mut self, known: impl Fn(&NodeId) -> bool) {
         self.known.retain(|id, _| known(id));
     }
 }
 
-/// Largest change of an estimate when a node goes from one position to the other.
+/// Returns the most that a round-trip estimate can change, in seconds, when a node moves between two coordinates.
 fn moved(from: &Coordinate, to: &Coordinate) -> f64 {
     distance(&from.position(), &to.position()) + (from.height() - to.height()).abs()
 }
@@ -231,7 +235,7 @@ mod tests {
         assert!(moved(&before, &a.own().unwrap()) < 0.0005);
     }
 
-    /// Whatever it says, and however sure it is.
+    /// This holds whatever coordinate and error estimate the peer reports.
     #[test]
     fn a_lie_moves_a_well_placed_node_by_less_than_the_liar_is_away() {
         let mut a = node(1);

@@ -1,4 +1,5 @@
-//! The course of an input: what each `handle_*` does before the loop over the parts carries out what follows.
+//! Input handling: the `handle_*` methods turn datagrams, requests, replies and timers into actions for the dispatch
+//! loop.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Instant};
 
@@ -34,11 +35,12 @@ use crate::{
     wire::{Freshness, Kind, MAX_DATAGRAM, Opened, Origin, WireError},
 };
 
-/// Upper bound on a message about the founding. The words of operators are the most of the longest: 1,024 of 250 bytes each.
+/// Maximum size of a bootstrap message in bytes. The largest messages consist mostly of operator directives: up to
+/// 1,024 of 250 bytes each.
 const MAX_FOUNDING: usize = 1 << 20;
 
 impl Gossip {
-    /// Takes in one datagram.
+    /// Processes one received datagram.
     pub fn handle_datagram(&mut self, from: SocketAddr, datagram: &[u8], now: Instant) {
         let bytes = datagram.len();
         if let Some(datagram) = self.parts.link.open_datagram(from, datagram, now) {
@@ -55,7 +57,7 @@ impl Gossip {
         let packet = message.as_deref().map(Packet::open);
         let goodbye = if *kind == Kind::Goodbye { leaving::read(payload) } else { None };
         if *freshness == Freshness::Stranger {
-            // An unknown process is one of this cluster if the others have told of the life that it leads.
+            // Accept a datagram from an unknown process only if its generation is already known as an active member.
             let sender = match &packet {
                 Some(Ok(Some(packet))) => Some(packet.header.src),
                 _ => goodbye.map(|(life, _)| life),
@@ -67,7 +69,7 @@ impl Gossip {
         }
         self.parts.link.note_key(from, *origin);
         match (kind, packet, goodbye) {
-            // After a goodbye the engine would rejoin when it hears of its own death.
+            // After leaving, the SWIM engine would rejoin if it heard that it is down.
             (Kind::Swim | Kind::Goodbye, ..) if self.parts.phase != Phase::Running => {}
             (_, Some(Ok(Some(packet))), _) => self.take_packet(&packet, Transport::Datagram, now),
             (_, Some(Ok(None)), _) => {
@@ -80,7 +82,7 @@ impl Gossip {
         }
     }
 
-    /// Takes in a SWIM message.
+    /// Processes a SWIM message received over UDP or TCP.
     fn take_packet(&mut self, packet: &Packet<'_>, transport: Transport, now: Instant) {
         let (me, src) = (self.parts.engine.me(), packet.header.src);
         let is_believed = self.parts.horizon.reaches(src.epoch(), now);
@@ -89,7 +91,8 @@ impl Gossip {
         }
         self.parts.take_records(packet, now);
         if !self.parts.roster.is_proven(&src) {
-            // Its own account of this life has not come: it is asked for that, and what it says is not heard until then.
+            // The sender's signed record for this generation is missing. Request it, and ignore the sender's messages
+            // until it arrives.
             let mut out = Vec::new();
             self.parts.comparing.note_unproven(src.addr(), &self.parts.timing, &mut out);
             return self.carry_out(out, now);
@@ -98,8 +101,8 @@ impl Gossip {
             return self.parts.link.count_refused();
         }
         packet.items().for_each(|item| self.parts.link.echoes().take(src.addr(), item));
-        // A node that calls this one failed may be on the other side of a partition that has healed, and which of the two
-        // sides renews itself shows when they compare. If this node alone was wrong about itself it learns that, too.
+        // A peer that considers this node failed may be on the other side of a healed partition. A state exchange
+        // decides which side rejoins, and also corrects this node if it alone was out of date.
         let undead = (packet.header.message == Message::TurnUndead).then(|| Action::exchange(src.addr()));
         if let Some(answer) = undead.or_else(|| self.parts.answer_forgotten(src)) {
             return self.carry_out([answer], now);
@@ -135,22 +138,24 @@ impl Gossip {
         if !is_shown_well {
             sifted.about.push(src.id);
         }
-        // The engine queues the members that it takes from a message, to pass them on.
+        // The SWIM engine re-gossips members that it learns from a message. The queue is full, so add them silently
+        // first.
         if room_for_rumours(self.parts.engine.backlog()) == 0 && !strangers.is_empty() {
             self.parts.engine.apply_all(strangers, Telling::Quiet);
         }
         self.parts.engine.receive(&sifted);
         if !verdicts.is_empty() {
-            // A goodbye may come beside them, and explain them.
+            // Evaluate failure declarations later: the same message may carry a leave message that explains them.
             self.parts.agenda.put_last([Action::HearVerdicts { from: src, verdicts }]);
         }
         self.parts.agenda.put_last([Action::NoteContact(src)]);
-        // The message may tell the position of its sender, too.
+        // Deferred, because the message may also carry the sender's coordinate.
         self.parts.agenda.put_last(round_trip.map(|round_trip| Action::NoteRoundTrip(src, round_trip)));
         self.parts.pump(now);
     }
 
-    /// Takes in a frame that a node sent over a stream it opened, and says what to answer; strangers get no answer.
+    /// Processes a request frame from an inbound connection and returns the response frame, or `None` if the request is
+    /// rejected without one.
     pub fn handle_request(&mut self, from: SocketAddr, frame: &mut [u8], now: Instant) -> Option<Bytes> {
         let (request, origin) = match self.parts.link.open_request(from, frame, now) {
             Asked::Request(request, origin) => (request, origin),
@@ -204,7 +209,7 @@ impl Gossip {
                 Some(Reply::Taken)
             }
             Some(Request::Keys(request)) => {
-                // Without keys nobody has shown that it may ask.
+                // Without encryption the caller is not authenticated, so keyring requests are rejected.
                 let mut out = Vec::new();
                 let reply = self.parts.keyrings.answer(&request, self.parts.link.keyring()?, &mut out);
                 self.carry_out(out, now);
@@ -221,7 +226,7 @@ impl Gossip {
         }
     }
 
-    /// Has the engine answer over the stream by which it was asked.
+    /// Processes a SWIM message received over TCP and returns the engine's responses for the same connection.
     fn answer_swim(&mut self, message: &[u8], now: Instant) -> Reply {
         let Ok(packet) = Packet::decode(message) else {
             self.parts.link.count_refused();
@@ -233,8 +238,9 @@ impl Gossip {
         Reply::Swim(Enclosed(datagrams.collect()))
     }
 
-    /// Gives the entries that another node wants, and takes over those that it offers. A node that is called failed here
-    /// gets everything, for two sides of a partition have met, and which of them gives way depends on all that each knows.
+    /// Returns the entries that a peer requests and merges those that it offers. A peer that is considered failed or
+    /// departed gets the full state: two sides of a partition have met, and deciding which side rejoins requires both
+    /// full states.
     fn trade(&mut self, offered: SharedState, wanted: &[EntryHash], now: Instant) -> SharedState {
         if self.parts.roster.state(&offered.sender).is_over() {
             return self.parts.shared_state();
@@ -245,7 +251,7 @@ impl Gossip {
         given
     }
 
-    /// Takes in the answer to a dial, or the reason for which there is none.
+    /// Processes the response to a dial, or the error if there was no response.
     pub fn handle_reply(&mut self, exchange: ExchangeId, reply: Result<&mut [u8], NoAnswer>, now: Instant) {
         let Some(ended) = self.parts.link.end(exchange, reply, now) else { return };
         let (to, purpose, mut out) = (ended.to, ended.purpose, Vec::new());
@@ -298,7 +304,8 @@ impl Gossip {
             Reply::Silent => Err(SILENT.to_owned()),
             Reply::Keys(_) | Reply::Proof(_) => Err(WireError::Foreign.to_string()),
             Reply::Swim(Enclosed(datagrams)) => {
-                // An agent runs there, though this node hears nobody: the others have restarted and forgotten it.
+                // An agent is running there but ignores the message, and this node is isolated: its peers have
+                // restarted and no longer know it.
                 if datagrams.is_empty() && facts!(self.parts, now).long_silence().is_some() {
                     self.carry_out([Action::exchange(to)], now);
                 }
@@ -319,7 +326,7 @@ impl Gossip {
         }
     }
 
-    /// Takes in a SWIM message that came in an answer.
+    /// Processes a SWIM datagram embedded in a TCP response.
     fn take_enclosed(&mut self, datagram: &[u8], now: Instant) {
         let Some(opened) = self.parts.link.open_enclosed(datagram) else { return };
         match restore(&opened.payload, &self.parts.engine.me()).as_deref().map(Packet::open) {
@@ -329,7 +336,7 @@ impl Gossip {
         }
     }
 
-    /// Takes in the state with which a node answered that was dialled at `to`.
+    /// Merges the state that the node dialled at `to` returned, and continues the sync if more entries remain.
     fn take_answered_state(
         &mut self,
         to: SocketAddr,
@@ -337,7 +344,7 @@ impl Gossip {
         now: Instant,
     ) -> Result<(), String> {
         let (addr, is_partial) = (state.sender.addr(), state.is_partial);
-        // A node that joins learns of everybody at once; all of them know each other already.
+        // A joining node does not gossip the members that it learns, because they already know each other.
         let joins = self.parts.engine.is_alone();
         let before = self.parts.roster.digest();
         let told = self.parts.take_state(state, if joins { Telling::Quiet } else { Telling::Aloud }, now);
@@ -366,14 +373,14 @@ impl Gossip {
         }
     }
 
-    /// Offers the entries that the other node lacks, and asks for those that this one lacks.
+    /// Sends a peer the entries that it lacks, and requests those that this node lacks.
     fn offer(&mut self, to: SocketAddr, lacking: &BTreeSet<NodeId>, wanted: Vec<EntryHash>, now: Instant) {
         let (offer, wanted) = (self.parts.state_of(lacking).encode(), state::put_hashes(wanted.into_iter()));
         let question = Question::Ready(Request::Trade(offer, wanted));
         self.carry_out([Action::Ask { to, question, purpose: Purpose::Trade }, Action::CompareSoon], now);
     }
 
-    /// Does what is due. Everything that waits on the sockets must have been taken in before.
+    /// Runs all due timers. The caller must deliver all pending socket input first.
     pub fn handle_timeout(&mut self, now: Instant) {
         match self.parts.clock.note_lateness(self.parts.timing.stall(), now) {
             Lateness::InTime => {}
@@ -466,7 +473,8 @@ impl Gossip {
         self.parts.agenda.put_first(out);
     }
 
-    /// Compares the view with the engine, and the state with one random member's.
+    /// Reconciles the member table with the SWIM engine, schedules the next anti-entropy sync, and starts one with a
+    /// random member.
     fn compare(&mut self, now: Instant) {
         let refreshed = self.parts.roster.audit(&self.parts.engine, self.parts.own_status(), now);
         self.parts.follow(&refreshed, now);
@@ -476,15 +484,15 @@ impl Gossip {
         self.parts.agenda.put_first(chosen.map(Action::compare));
     }
 
-    /// Says goodbye: to every member at once, then by rumour for a few rounds more; `Event::Left` when it is done. From
-    /// here on nothing that is heard changes anything.
+    /// Leaves the cluster gracefully: sends a leave message directly to members, then gossips it for a few rounds.
+    /// `Event::Left` signals completion. From this call on, incoming messages no longer change the state.
     pub fn leave(&mut self, now: Instant) {
         if self.parts.phase != Phase::Running {
             self.parts.events.push_back(Event::Left);
             return;
         }
         self.parts.phase = Phase::Leaving;
-        // Streams that wait would bring it back.
+        // A queued state exchange would make this node rejoin.
         self.parts.link.dials().drop_all();
         self.parts.clock.schedule(now, Tick::GivenUp);
         let goodbye = self.parts.own.goodbye(self.parts.engine.me());

@@ -1,5 +1,5 @@
-//! The streams to open: how many at once, whose turn is next, and which are given up when too many wait. What strangers,
-//! operators and lists of seeds ask for never keeps the members' own streams waiting.
+//! The queue of outbound connections: concurrency limits, priorities, and which requests to drop on overflow. Dials
+//! caused by untrusted peers, operators or seed lists cannot starve connections to members.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -9,56 +9,58 @@ use std::{
 
 use super::{action::Purpose, output::ExchangeId};
 
-/// Time to make a connection: three round trips and a lost packet between continents.
+/// Connect timeout, enough for three intercontinental round trips and one lost packet.
 pub(super) const CONNECT_WITHIN: Duration = Duration::from_millis(1_500);
-/// Upper bound on streams under way: a round trip between continents takes 0.3 s, so that this is 200 a second where hosts
-/// answer, and 40 where none does.
+/// Maximum number of concurrent outbound connections. With an intercontinental round trip of 0.3 s, this allows 200
+/// dials a second if hosts respond, and 40 if none does.
 const MAX_IN_FLIGHT: usize = 64;
-/// Part of them that seeds, operators and strangers may have; the rest is for members alone.
+/// Maximum number of concurrent dials for seeds, operators and untrusted peers together. The remaining slots are
+/// reserved for members.
 const FOR_OTHERS: usize = MAX_IN_FLIGHT - 8;
-/// Part of them that may go to addresses which strangers name.
+/// Maximum number of concurrent dials to addresses supplied by untrusted peers.
 const FOR_STRANGERS: usize = 4;
-/// Upper bound on streams that wait: four times as many as go at once, six seconds where no host answers.
+/// Maximum number of queued dials: four times the concurrency limit, or six seconds of work if no host responds.
 const MAX_WAITING: usize = 256;
-/// Bytes of frames that may be under way, with what is kept to send them once more, beside one more: the state of a cluster of 10,000
-/// is below 10 MB.
+/// Limit on the bytes of in-flight frames, including copies kept for retries. One frame may overshoot it. The state of
+/// a 10,000-node cluster is below 10 MB.
 const MAX_BYTES: usize = 12 << 20;
-/// Dials at the word of a stranger: a handful at once, as in a join of many, and one a quarter second in the long run.
+/// Burst size of the rate limit on dials that untrusted peers trigger, enough for a mass join. The sustained rate is
+/// four a second.
 const FAVOURS: u32 = 16;
 const FAVOUR_EVERY: Duration = Duration::from_millis(250);
 
-/// Streams that wait and streams under way.
+/// Queued and in-flight outbound connections.
 #[derive(Debug, Default)]
 pub(super) struct Dials {
-    /// Streams that wait, by their errands.
+    /// Queued dials, in one queue per category.
     waiting: [VecDeque<Waiting>; Errand::ALL.len()],
     in_flight: BTreeMap<ExchangeId, InFlight>,
-    /// Streams that were given up, for the caller to end.
+    /// Dials dropped from the queue, which the caller must complete with an error.
     dropped: VecDeque<ExchangeId>,
     favours: Favours,
-    /// Number of streams that were given up since the start.
+    /// Number of dials dropped from the queue since startup.
     given_up: u64,
 }
 
-/// State of the streams that this node opens, for readers.
+/// Statistics about this node's outbound gossip connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DialUse {
-    /// Number under way.
+    /// Number of connections in flight.
     pub in_flight: usize,
-    /// Number that wait.
+    /// Number of queued dials.
     pub waiting: usize,
-    /// Number that were given up since the start.
+    /// Number of dials dropped since startup, because of queue overflow, rate limiting or leaving.
     pub given_up: u64,
 }
 
 impl DialUse {
-    /// Upper bound on those under way.
+    /// Maximum number of connections in flight.
     pub const MAX_IN_FLIGHT: usize = MAX_IN_FLIGHT;
-    /// Upper bound on those that wait.
+    /// Maximum number of queued dials.
     pub const MAX_WAITING: usize = MAX_WAITING;
 }
 
-/// A stream that is to be opened.
+/// A queued dial.
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub(super) exchange: ExchangeId,
@@ -74,7 +76,7 @@ struct InFlight {
     bytes: usize,
 }
 
-/// Source of the wish for a stream.
+/// The category of a dial, by who caused it. It determines priority and concurrency limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Errand {
     Member,
@@ -102,8 +104,8 @@ impl Errand {
     }
 }
 
-/// True if the stream brings a state: never two of them go to one address at once. Probes and messages about the bootstrap are
-/// small, go to members alone, and each says something else.
+/// Returns true if the connection is of a kind, mainly state transfers, that is limited to one per address at a time.
+/// Probes and bootstrap messages are exempt: they are small, go only to members, and are not redundant.
 fn brings_state(purpose: Purpose) -> bool {
     match purpose {
         Purpose::Round
@@ -117,7 +119,7 @@ fn brings_state(purpose: Purpose) -> bool {
 }
 
 impl Dials {
-    /// Puts a stream behind those that wait. If too many do, the oldest of the errand that has most of them is given up.
+    /// Queues a dial. If the queue is full, drops the oldest dial of the category with the most queued.
     pub(super) fn push(&mut self, waiting: Waiting) {
         if self.count_waiting() >= MAX_WAITING {
             let oldest =
@@ -127,7 +129,7 @@ impl Dials {
         self.waiting[Errand::of(waiting.purpose) as usize].push_back(waiting);
     }
 
-    /// Puts a stream before all that wait: it goes on with a conversation.
+    /// Queues a dial at the front of its category, because it continues an exchange already in progress.
     pub(super) fn push_first(&mut self, waiting: Waiting) {
         self.waiting[Errand::of(waiting.purpose) as usize].push_front(waiting);
     }
@@ -141,14 +143,15 @@ impl Dials {
         self.dropped.extend(waiting.map(|waiting| waiting.exchange));
     }
 
-    /// Gives up all that waits.
+    /// Drops all queued dials.
     pub(super) fn drop_all(&mut self) {
         while let Some(waiting) = self.waiting.iter_mut().find_map(VecDeque::pop_front) {
             self.give_up(Some(waiting));
         }
     }
 
-    /// The next stream to open, if there may be one more: members' first, then those of whoever has fewest under way.
+    /// Returns the next dial that the limits allow. Dials to members come first, then the category with the fewest in
+    /// flight.
     pub(super) fn next(&mut self) -> Option<Waiting> {
         if self.in_flight.len() >= MAX_IN_FLIGHT || self.count_waiting() == 0 || self.bytes() >= MAX_BYTES {
             return None;
@@ -186,46 +189,46 @@ impl Dials {
         self.in_flight.values().map(|flight| flight.bytes).sum()
     }
 
-    /// Takes note of the memory that a stream takes with its frame.
+    /// Records how many bytes an in-flight connection holds for its frame.
     pub(super) fn note_frame(&mut self, exchange: ExchangeId, bytes: usize) {
         if let Some(flight) = self.in_flight.get_mut(&exchange) {
             flight.bytes = bytes;
         }
     }
 
-    /// Takes note that a stream has ended.
+    /// Releases the slot of a finished connection.
     pub(super) fn end(&mut self, exchange: ExchangeId) {
         self.in_flight.remove(&exchange);
     }
 
-    /// The next stream that was given up.
+    /// Returns the next dial that was dropped from the queue.
     pub(super) fn poll_dropped(&mut self) -> Option<ExchangeId> {
         self.dropped.pop_front()
     }
 
-    /// True if there is one.
+    /// Returns true if a dropped dial is waiting to be polled.
     pub(super) fn has_dropped(&self) -> bool {
         !self.dropped.is_empty()
     }
 
-    /// Takes one of the dials that strangers are granted; false if they are used up for now.
+    /// Takes a token for a dial that an untrusted peer triggered. Returns false if the rate limit is exceeded.
     pub(super) fn try_favour(&mut self, now: Instant) -> bool {
         self.favours.try_take(now)
     }
 
-    /// State of them, for readers.
+    /// Returns the current dial statistics.
     pub(super) fn use_now(&self) -> DialUse {
         let given_up = self.given_up + self.favours.refused;
         DialUse { in_flight: self.in_flight.len(), waiting: self.count_waiting(), given_up }
     }
 }
 
-/// The dials that are granted to strangers: a few at once, and then one after a time.
+/// A token bucket that rate-limits dials triggered by untrusted peers.
 #[derive(Debug, Default)]
 struct Favours {
-    /// Number granted of late.
+    /// Number of tokens taken and not yet refilled.
     granted: u32,
-    /// Time from which the last grants are counted off.
+    /// Time from which the next refill is measured.
     since: Option<Instant>,
     refused: u64,
 }

@@ -1,4 +1,5 @@
-//! Another process that has this node's key. It is believed only when it proves that itself, and only for as long as it does.
+//! Tracks another process that holds this node's key. A duplicate counts only while it keeps answering challenges with
+//! a valid proof.
 
 use std::{
     net::SocketAddr,
@@ -8,22 +9,22 @@ use std::{
 use super::challenge::{Outcome, Twin};
 use crate::node::Epoch;
 
-/// Challenges without an answer after which the other process is gone.
+/// Number of consecutive unanswered challenges after which the duplicate process is considered gone.
 const MISSED: u8 = 3;
 
-/// The other process, if there is one.
+/// State of the duplicate process, if there is one.
 #[derive(Debug, Default)]
 pub(super) struct Duplicates {
     other: Option<Other>,
-    /// The last life of another process that this node outlived.
+    /// The last generation, signed by another process, that this node superseded by raising its own epoch.
     outlived: Option<Outlived>,
 }
 
 #[derive(Debug)]
 struct Other {
-    /// The address at which it answers.
+    /// The address at which the duplicate responds.
     at: SocketAddr,
-    /// Epoch of the last life that it has proven.
+    /// Epoch in the duplicate's most recent proof.
     epoch: Epoch,
     missed: u8,
 }
@@ -32,38 +33,40 @@ struct Other {
 struct Outlived {
     instance: u64,
     epoch: Epoch,
-    /// Time at which a later life of that process was seen again.
+    /// Time at which the other process was last seen to raise its epoch in turn.
     grew_at: Option<Instant>,
 }
 
-/// The answer to a later life of this node that another process has signed.
+/// The reaction to a later generation of this node that another process has signed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rivalry {
-    /// The life may be one of the past: this node begins a later one.
+    /// The other process may no longer be running, so this node supersedes it with a higher epoch.
     Outlive,
-    /// The other process has begun a later life since this node did: it runs. Set if that is news.
+    /// The other process raised its epoch after this node did, so it is running. Holds true the first time this is
+    /// detected.
     Grows(bool),
 }
 
-/// The outcome of a challenge.
+/// The effect of a finished challenge on duplicate tracking.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Meeting {
-    /// Another process is there. Set if it was not known.
+    /// A duplicate process responded. The flag is true if it was not known before.
     Met(Twin, bool),
-    /// It was there, and has not answered often enough; the last epoch that is known of it.
+    /// The known duplicate has missed too many challenges. Holds its last known epoch.
     Gone(Epoch),
-    /// Nothing has changed, or there is none.
+    /// Nothing changed, or there is no duplicate.
     Nothing,
 }
 
 impl Duplicates {
-    /// The address of the other process.
+    /// Returns the address of the duplicate process, if there is one.
     pub(super) fn addr(&self) -> Option<SocketAddr> {
         self.other.as_ref().map(|other| other.at)
     }
 
-    /// Weighs a later life of this node that another process has signed. Two that cannot reach each other would outlive one another
-    /// for ever: neither does while the other was seen to grow within `quiet`.
+    /// Decides how to react to a later generation of this node that another process has signed. Two duplicates that
+    /// cannot reach each other would raise their epochs forever, so this node holds back for `quiet` after seeing the
+    /// other one raise its epoch.
     pub(super) fn weigh(&mut self, instance: u64, epoch: Epoch, quiet: Duration, now: Instant) -> Rivalry {
         if let Some(known) = self.outlived.as_mut().filter(|known| known.instance == instance) {
             if known.grew_at.is_some_and(|at| now < at + quiet) {
@@ -78,7 +81,7 @@ impl Duplicates {
         Rivalry::Outlive
     }
 
-    /// Takes note of how a challenge of the process at `to` ended.
+    /// Records the outcome of a challenge sent to `to`.
     pub(super) fn note_outcome(&mut self, to: SocketAddr, outcome: Outcome) -> Meeting {
         if let Outcome::Twin(twin) = outcome {
             let is_news = self.other.is_none();

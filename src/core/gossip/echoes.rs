@@ -1,7 +1,7 @@
-//! Proof that an address gets what is sent to it. Without keys anybody may say that it is at another's address; until that address
-//! has echoed a cookie, or has answered over a stream, nothing is answered that is larger than what came, and only to
-//! where it came from, but for the messages that help with another's probe. So no agent can be made to send a third party more
-//! than is sent to the agent.
+//! Address validation, which prevents UDP amplification attacks. Without encryption, a peer can claim any address.
+//! Until an address has echoed a cookie or responded over TCP, replies to it are no larger than the request and go only
+//! to the request's source, except for relayed indirect probes. An attacker therefore cannot make an agent send a third
+//! party more bytes than the attacker sent.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,43 +15,44 @@ use sha2::{Digest as _, Sha256};
 use super::codec::{SHORTENED, SwimCodec, put_item};
 use crate::wire::MAX_PAYLOAD;
 
-/// Kinds of the items beside rumours; see `rumours`.
+/// Type tags of the cookie and echo items. They share their numbering with the tags in `rumours`.
 const COOKIE: u8 = 9;
 const ECHO: u8 = 10;
-/// Bytes of a cookie: nobody guesses one of 2^64.
+/// Cookie length in bytes. A 64-bit cookie cannot be guessed.
 const COOKIE_LEN: usize = 8;
-/// Bytes of an item with one, and its length before it.
+/// Encoded length of a cookie or echo item, including its length prefix.
 const ITEM_LEN: usize = 2 + 1 + COOKIE_LEN;
-/// Upper bound on addresses remembered to have shown that they are there; one that is forgotten shows it again.
+/// Maximum number of validated addresses to remember. An evicted address is validated again.
 const MAX_KNOWN: usize = 32_768;
-/// Upper bound on cookies to be echoed, and on addresses that are sent cookies.
+/// Maximum number of cookies waiting to be echoed, and of unvalidated addresses to track.
 const MAX_OWED: usize = 4_096;
-/// Number of whole messages of our own accord to an address that does not echo: rumours of the first minute in a cluster of a hundred.
-/// Then the header alone goes there, which is a twentieth.
+/// Number of full unsolicited messages sent to an unvalidated address, enough for the first minute of gossip in a
+/// 100-node cluster. After that only headers are sent, which are a twentieth of the size.
 const WHOLE_MESSAGES: u8 = 64;
-/// Number of them after which each asks for an echo. Before that pings do, which bring an answer.
+/// Number of unsolicited messages to an unvalidated address after which every message carries a cookie. Until then only
+/// pings do, because they get a reply.
 const ASK_AFTER: u8 = 4;
 
 type Cookie = [u8; COOKIE_LEN];
 
-/// The addresses that have shown that they are there.
+/// Address validation state: validated addresses, pending cookies and the current reply budget.
 #[derive(Debug)]
 pub(super) struct Echoes {
     secret: u64,
-    /// Bytes that an envelope adds to a message.
+    /// Number of bytes that the packet envelope adds to a message.
     envelope: usize,
     known: BTreeSet<SocketAddr>,
-    /// Cookies of others, to go back with the next message.
+    /// Cookies received from peers, to be echoed in the next message to each.
     owed: BTreeMap<SocketAddr, Cookie>,
-    /// Number of messages that were sent to an address with a cookie.
+    /// Number of unsolicited messages sent to each unvalidated address.
     asked: BTreeMap<SocketAddr, u8>,
-    /// Datagram that is being answered.
+    /// The datagram currently being answered, if any.
     answering: Option<Answering>,
-    /// Number of messages that were cut or not sent since the start.
+    /// Number of messages truncated or suppressed since startup.
     withheld: u64,
 }
 
-/// A datagram that is being answered, and the bytes that its sender may still be sent.
+/// The source of the datagram being answered, and the remaining byte budget for replies to it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Answering {
     from: SocketAddr,
@@ -71,27 +72,27 @@ impl Echoes {
         }
     }
 
-    /// Takes note that a datagram of so many bytes is answered from here on.
+    /// Starts answering a datagram from `from`, with its size, `bytes`, as the reply budget.
     pub(super) fn begin(&mut self, from: SocketAddr, bytes: usize) {
         self.answering = Some(Answering { from, allowance: bytes });
     }
 
-    /// Takes note that what is sent from here on answers no datagram.
+    /// Finishes answering the current datagram. Later messages count as unsolicited.
     pub(super) fn end(&mut self) {
         self.answering = None;
     }
 
-    /// Takes note that what is sent from here on is of this node's own accord, until `resume`; returns what that needs.
+    /// Suspends the reply budget so that messages count as unsolicited. Returns the state to pass to `resume`.
     pub(super) fn pause(&mut self) -> Option<Answering> {
         self.answering.take()
     }
 
-    /// Goes on with the answer to a datagram.
+    /// Restores the reply budget that `pause` suspended.
     pub(super) fn resume(&mut self, answering: Option<Answering>) {
         self.answering = answering;
     }
 
-    /// Takes note that an address answers.
+    /// Marks an address as validated.
     pub(super) fn note_there(&mut self, addr: SocketAddr) {
         if self.known.len() >= MAX_KNOWN && !self.known.contains(&addr) {
             self.known.pop_first();
@@ -100,17 +101,17 @@ impl Echoes {
         self.asked.remove(&addr);
     }
 
-    /// True if an address has answered.
+    /// Returns true if an address has been validated.
     pub(super) fn is_there(&self, addr: SocketAddr) -> bool {
         self.known.contains(&addr)
     }
 
-    /// True if a cookie of an address is to go back.
+    /// Returns true if a cookie from `addr` is waiting to be echoed.
     pub(super) fn owes(&self, addr: SocketAddr) -> bool {
         self.owed.contains_key(&addr)
     }
 
-    /// Takes in an item of the message of a node at `addr`, if it is one of these.
+    /// Processes a cookie or echo item from the node at `addr`. Ignores other items.
     pub(super) fn take(&mut self, addr: SocketAddr, item: &[u8]) {
         match (item.split_first(), item.get(1..).and_then(|rest| rest.try_into().ok())) {
             (Some((&COOKIE, _)), Some(cookie))
@@ -123,7 +124,7 @@ impl Echoes {
         }
     }
 
-    /// Bytes of a datagram with a message of this length.
+    /// Returns the size of the datagram that carries a message of this length.
     fn cost(&self, length: usize) -> usize {
         (length + self.envelope).saturating_sub(SHORTENED)
     }
@@ -134,7 +135,8 @@ impl Echoes {
         digest.first_chunk().copied().unwrap_or_default()
     }
 
-    /// The message to send to `to`: as it is, with a cookie, without what is beside its header, or none.
+    /// Applies the amplification limits to a message for `to`. Returns the full message or only its header, with any
+    /// cookie and echo that fit, or `None` if nothing may be sent.
     pub(super) fn fit(&mut self, to: SocketAddr, message: &[u8]) -> Option<Vec<u8>> {
         let is_known = self.known.contains(&to);
         let echo = self.owed.get(&to).map(|cookie| (ECHO, *cookie));
@@ -145,7 +147,7 @@ impl Echoes {
         };
         let allowance =
             self.answering.filter(|_| !is_known).map_or(usize::MAX, |answering| answering.allowance);
-        // A ping is what brings an answer.
+        // Pings always carry a cookie, because they get a reply that can echo it.
         let asks = is_ping(message) || self.asked.get(&to).is_some_and(|asked| *asked > ASK_AFTER);
         let cookie = (!is_known && asks).then(|| (COOKIE, self.cookie(to)));
         for (kind, bytes) in echo.into_iter().chain(cookie) {
@@ -188,24 +190,25 @@ impl Echoes {
         bare(message).unwrap_or_else(|| whole(message))
     }
 
-    /// Number of messages that were cut or not sent since the start.
+    /// Returns the number of messages truncated or suppressed since startup.
     pub(super) fn withheld(&self) -> u64 {
         self.withheld
     }
 }
 
-/// True for the items that are for this part alone.
+/// Returns true if a piggybacked item is an address validation cookie or its echo.
 pub(super) fn is_echo_or_cookie(item: &[u8]) -> bool {
     matches!(item, [COOKIE | ECHO, ..])
 }
 
-/// The message, in a form to which items can be added.
+/// Copies a message, adding an empty update list if it has none, so that items can be appended.
 fn whole(message: &[u8]) -> Vec<u8> {
     let ends_with_header = bare(message).is_none_or(|bare| bare.len() > message.len());
     if ends_with_header { [message, &[0, 0]].concat() } else { message.to_vec() }
 }
 
-/// True for a message that helps with another's probe, which goes to a third node by its nature: a member, by its own account.
+/// Returns true for a relayed indirect probe or ack. These necessarily go to a third node, at the address that it
+/// advertises as a member.
 fn is_relayed(message: &[u8]) -> bool {
     let header = SwimCodec.decode_header(message);
     header.is_ok_and(|header| {
@@ -218,7 +221,7 @@ fn is_ping(message: &[u8]) -> bool {
     header.is_ok_and(|header| matches!(header.message, Message::Ping(_)))
 }
 
-/// The header and no updates.
+/// Returns a message's header followed by an empty update list.
 fn bare(message: &[u8]) -> Option<Vec<u8>> {
     let mut rest = message;
     SwimCodec.decode_header(&mut rest).ok()?;
@@ -234,7 +237,7 @@ mod tests {
     use crate::gossip::{fixture::peer, packet::Packet};
 
     const ENVELOPE: usize = 40;
-    /// Bytes that a datagram is longer than its message.
+    /// Number of bytes by which a datagram is longer than its message.
     const OVERHEAD: usize = ENVELOPE - SHORTENED;
 
     fn message(more: usize) -> Vec<u8> {

@@ -1,5 +1,5 @@
-//! The SWIM engine, foca, and all that is known of it from outside: its timer token, its incarnation, and the members that each
-//! input may have changed.
+//! Adapter for foca, the SWIM engine. It also tracks state that foca does not expose: its timer token, its incarnation,
+//! and which members each input may have changed.
 
 use std::{collections::BTreeSet, sync::mpsc, time::Duration};
 
@@ -18,80 +18,81 @@ use super::{
 };
 use crate::node::NodeId;
 
-/// Number of states in one call after which the queues' room is given back: each may bring a notification.
+/// Batch size above which foca's output queues are reallocated once drained, because each member state may queue a
+/// notification.
 const MANY: usize = 64;
 
-/// The SWIM engine. A call leaves what it produced in the engine's queues; drain them by `poll_output`, then by
-/// `poll_rumour`, before the next input.
+/// A wrapper around the foca SWIM engine. Each call queues its output. Before the next input, drain `poll_output` and
+/// then `poll_rumour`.
 pub(super) struct Engine {
     foca: Foca<Peer, SwimCodec, StdRng, Rumours>,
     runtime: AccumulatingRuntime<Peer>,
     rumours: mpsc::Receiver<Rumour>,
     reader: Reader,
-    /// Current timer token of foca, which gives no other way to learn it.
+    /// foca's current timer token, copied from its timers because there is no accessor.
     token: u8,
-    /// This node's life in the last message that was sent.
+    /// This node's identity and incarnation in the last message sent.
     said: Said,
-    /// Gossip timer of foca, taken out while there is nothing to tell.
+    /// foca's gossip timer, suspended while there is nothing to gossip.
     resting: Option<Timer<Peer>>,
-    /// Number of nodes that foca is configured for.
+    /// Cluster size that foca is currently configured for.
     configured_size: usize,
-    /// The member whose turn it is to be probed, in the place of the one that foca draws.
+    /// The member to probe next, overriding foca's random choice.
     turn: Option<Peer>,
     touched: Touched,
-    /// Set if the queues have held many products, whose room is given back once they are empty.
+    /// True if the output queues have grown large and should be reallocated once empty.
     is_swollen: bool,
-    /// Number of inputs that foca refused.
+    /// Number of inputs that foca rejected.
     refused: u64,
 }
 
-/// Members that may have changed since the view was compared with the engine.
+/// Members that may have changed since the member table was last reconciled with the SWIM engine.
 #[derive(Debug, Default)]
 pub(super) struct Touched {
     pub(super) ids: BTreeSet<NodeId>,
-    /// Set if the engine was started afresh.
+    /// True if the engine was restarted, so that any member may have changed.
     pub(super) all: bool,
 }
 
-/// This node as it last spoke.
+/// This node's identity and incarnation as last sent to a peer.
 #[derive(Debug, Clone, Copy)]
 struct Said {
     life: Peer,
     incarnation: u16,
 }
 
-/// Product of a call.
+/// An output of the SWIM engine.
 #[derive(Debug)]
 pub(super) enum Output {
-    /// A timer to run after some time.
+    /// A timer to schedule after the given delay.
     Timer(Timer<Peer>, Duration),
     /// A message to send.
     Send(Sent),
-    /// News of foca. The view is never built from it, for it does not tell all that happens.
+    /// A foca notification. The member table is not built from these, because they do not report every change.
     Notice(OwnedNotification<Peer>),
 }
 
-/// A message that foca sends.
+/// An outgoing message from foca.
 #[derive(Debug)]
 pub(super) struct Sent {
     pub(super) to: Peer,
     pub(super) header: Header<Peer>,
     pub(super) bytes: Vec<u8>,
-    /// Set if foca has raised this node's incarnation since the last message: it refuted a suspicion.
+    /// True if foca has raised this node's incarnation since the last message in order to refute a suspicion.
     pub(super) refutes: bool,
 }
 
-/// Stage of a probe at which a timer of foca runs.
+/// The probe stage that a foca timer triggers.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// The ping was not answered in time, and others are asked to ping its target.
+    /// The ack timeout: if the ping is still unanswered, other members are asked to ping the target.
     Indirect,
-    /// The probe under way ends, and the next begins.
+    /// The current probe ends and the next one starts.
     Next,
 }
 
 impl Engine {
-    /// An engine that knows nobody.
+    /// Creates an engine with no members.
     pub(super) fn new(me: Peer, timing: &Timing, rng: StdRng, reader: Reader) -> Self {
         let (handler, rumours) = Rumours::new(reader.clone());
         Self {
@@ -110,11 +111,11 @@ impl Engine {
         }
     }
 
-    /// Starts afresh as `me`, with this side's active members and those of the other side, of which nobody is told. Members
-    /// that this side called failed are forgotten: it was parted from them when it did.
+    /// Restarts the engine as `me`, with the currently active members plus those in `there`, and gossips none of them.
+    /// Members that this node considered failed are dropped, because it was partitioned from them at the time.
     pub(super) fn restart(&mut self, me: Peer, there: Vec<Member<Peer>>, timing: &Timing, rng: StdRng) {
         let active: Vec<_> = self.active_states().cloned().collect();
-        // foca lets an entry stand that says failed of a life that another calls active: active ones go first.
+        // foca never revives a generation once it is marked failed, so active entries take precedence.
         let others = there.into_iter().filter(|member| member.id().id != me.id);
         let (up, down): (Vec<_>, Vec<_>) = others.partition(|member| member.state() != State::Down);
         let is_up = |id: &NodeId| active.iter().chain(&up).any(|member| member.id().id == *id);
@@ -129,7 +130,7 @@ impl Engine {
         self.apply_all(members, Telling::Quiet);
     }
 
-    /// Runs foca and counts a refusal.
+    /// Calls foca and counts the input as rejected if the call fails.
     fn call(
         &mut self,
         call: impl FnOnce(
@@ -143,7 +144,7 @@ impl Engine {
         }
     }
 
-    /// Takes in states of members.
+    /// Applies member states, and gossips them if `telling` says so.
     pub(super) fn apply_all(&mut self, members: Vec<Member<Peer>>, telling: Telling) {
         self.touched.ids.extend(members.iter().map(|member| member.id().id));
         self.is_swollen |= members.len() > MANY;
@@ -151,23 +152,24 @@ impl Engine {
         self.call(|foca, runtime| foca.apply_many(members.into_iter(), tell, runtime));
     }
 
-    /// Takes in the state of one member.
+    /// Applies one member state.
     pub(super) fn apply(&mut self, member: Member<Peer>, telling: Telling) {
         self.apply_all(vec![member], telling);
     }
 
-    /// Takes in a message.
+    /// Processes a filtered incoming SWIM message.
     pub(super) fn receive(&mut self, message: &Sifted) {
         self.touched.ids.extend(&message.about);
         self.call(|foca, runtime| foca.handle_data(&message.bytes, runtime));
     }
 
-    /// Has the next probe go to this member.
+    /// Sets the target of the next probe.
     pub(super) fn set_turn(&mut self, turn: Option<Peer>) {
         self.turn = turn;
     }
 
-    /// Answers a ping in the place of the member that foca drew: it need not watch over it, since the detector does.
+    /// Feeds foca a fake ack from the member that it chose to probe. The failure detector tracks the real probe, so
+    /// foca must not time it out.
     fn answer_ping(&mut self, drawn: Peer, number: u8) {
         let known = self.active_states().find(|member| *member.id() == drawn);
         let src_incarnation = known.map_or(0, Member::incarnation);
@@ -178,7 +180,7 @@ impl Engine {
         self.call(|foca, runtime| foca.handle_data(&bytes, runtime));
     }
 
-    /// Runs a timer.
+    /// Fires one of foca's timers.
     pub(super) fn run_timer(&mut self, timer: Timer<Peer>) {
         let about = match &timer {
             Timer::RemoveDown(peer) | Timer::ChangeSuspectToDown { member_id: peer, .. } => Some(peer.id),
@@ -192,43 +194,43 @@ impl Engine {
         self.call(|foca, runtime| foca.handle_timer(timer, runtime));
     }
 
-    /// Calls a member failed that is suspect at this incarnation.
+    /// Declares a member failed if it is still suspect at this incarnation.
     pub(super) fn condemn(&mut self, accused: Peer, incarnation: u16) {
         let token = self.token;
         self.run_timer(Timer::ChangeSuspectToDown { member_id: accused, incarnation, token });
     }
 
-    /// Takes out a member, whatever its state.
+    /// Removes a member, whatever its state.
     pub(super) fn forget(&mut self, member: Peer) {
         self.apply(Member::down(member), Telling::Quiet);
         self.run_timer(Timer::RemoveDown(member));
     }
 
-    /// Gossips now.
+    /// Runs a gossip round immediately.
     pub(super) fn gossip(&mut self) {
         self.call(|foca, runtime| foca.gossip(runtime));
     }
 
-    /// Says goodbye.
+    /// Announces that this node is leaving the cluster.
     pub(super) fn leave(&mut self) {
         self.touched.ids.insert(self.me().id);
         self.call(|foca, runtime| foca.leave_cluster(runtime));
     }
 
-    /// Goes on as `me`, a later life of this node.
+    /// Switches this node's identity to `me`, a later generation.
     pub(super) fn change_identity(&mut self, me: Peer) {
         self.touched.ids.insert(me.id);
         self.call(|foca, runtime| foca.change_identity(me, runtime));
     }
 
-    /// Spreads an encoded rumour.
+    /// Queues an encoded rumour for dissemination.
     pub(super) fn tell(&mut self, rumour: &[u8]) {
         if let Err(error) = self.foca.add_broadcast(rumour) {
             tracing::debug!(%error, "rumour not told");
         }
     }
 
-    /// Fits the constants that depend on the cluster's size, once that has changed by a fifth.
+    /// Updates foca's size-dependent configuration if the cluster size has changed by more than 20%.
     pub(super) fn fit(&mut self, timing: &Timing) {
         let size = self.size();
         if size.abs_diff(self.configured_size) * 5 > self.configured_size {
@@ -239,7 +241,7 @@ impl Engine {
         }
     }
 
-    /// The next product of the calls: timers first, then messages, then news.
+    /// Returns the next queued output: timers first, then messages, then notifications.
     pub(super) fn poll_output(&mut self) -> Option<Output> {
         while let Some((after, timer)) = self.runtime.to_schedule() {
             if let Timer::ProbeRandomMember(token) = timer {
@@ -273,7 +275,8 @@ impl Engine {
         Some(Output::Notice(notice))
     }
 
-    /// Learns from a message what foca does not tell, its own incarnation, and has a ping go to the member whose turn it is.
+    /// Post-processes an outgoing message: redirects a ping to the scheduled probe target, and records this node's
+    /// incarnation, which foca does not expose.
     fn note_sent(&mut self, mut to: Peer, mut bytes: Vec<u8>) -> Sent {
         let mut body = bytes.as_slice();
         let mut header = SwimCodec.decode_header(&mut body).expect("the codec wrote it");
@@ -293,18 +296,18 @@ impl Engine {
         Sent { to, header, bytes, refutes }
     }
 
-    /// The next rumour that was heard for the first time.
+    /// Returns the next newly received rumour.
     pub(super) fn poll_rumour(&mut self) -> Option<Rumour> {
         self.rumours.try_recv().ok()
     }
 
-    /// Members that the calls may have changed since this was last asked; `None` if there are none.
+    /// Returns the members that may have changed since the last call, or `None` if there are none.
     pub(super) fn take_touched(&mut self) -> Option<Touched> {
         let any = self.touched.all || !self.touched.ids.is_empty();
         any.then(|| std::mem::take(&mut self.touched))
     }
 
-    /// The gossip timer, if it rests although there is something to tell.
+    /// Returns the suspended gossip timer for rescheduling, if there is now something to gossip.
     pub(super) fn wake(&mut self) -> Option<Timer<Peer>> {
         if self.has_nothing_to_tell() { None } else { self.resting.take() }
     }
@@ -313,7 +316,7 @@ impl Engine {
         self.backlog() == Backlog::default()
     }
 
-    /// The stage of a probe at which `timer` runs; `None` for other timers, and for those of a former token.
+    /// Returns the probe stage that `timer` triggers, or `None` if it is not a probe timer or its token is stale.
     pub(super) fn stage(&self, timer: &Timer<Peer>) -> Option<Stage> {
         match timer {
             Timer::SendIndirectProbe { token, .. } if *token == self.token => Some(Stage::Indirect),
@@ -328,12 +331,13 @@ impl Engine {
         }
     }
 
-    /// True for the timers of the probe under way, of which even an answered one has an indirect stage, and of the next.
+    /// Returns true for the current probe's indirect-stage timer, which fires even after an ack, and for the timer that
+    /// starts the next probe.
     pub(super) fn is_probe(&self, tick: &super::clock::Tick) -> bool {
         matches!(tick, super::clock::Tick::Swim(timer) if self.stage(timer).is_some())
     }
 
-    /// The bytes of a message of our own.
+    /// Encodes a SWIM message that was built outside the engine.
     pub(super) fn write(&self, to: &Peer, draft: &Draft) -> Vec<u8> {
         let me = self.me();
         let src_incarnation = if self.said.life == me { self.said.incarnation } else { 0 };
@@ -350,67 +354,67 @@ impl Engine {
         out
     }
 
-    /// Reader of others' records.
+    /// Returns the verifier for other nodes' signed records.
     pub(super) fn reader(&self) -> &Reader {
         &self.reader
     }
 
-    /// This node in its present life.
+    /// Returns this node's identity in its current generation.
     pub(super) fn me(&self) -> Peer {
         *self.identity()
     }
 
-    /// This node in its present life, borrowed.
+    /// Returns a reference to this node's identity in its current generation.
     pub(super) fn identity(&self) -> &Peer {
         self.foca.identity()
     }
 
-    /// Number of active nodes, this one included.
+    /// Returns the number of active nodes, including this one.
     pub(super) fn size(&self) -> usize {
         self.foca.num_members() + 1
     }
 
-    /// True if there is no active member beside this node.
+    /// Returns true if this node is the only active member.
     pub(super) fn is_alone(&self) -> bool {
         self.foca.num_members() == 0
     }
 
-    /// Active members, in no order that means anything; the dice choose among them.
+    /// Returns the other active members, in arbitrary order.
     pub(super) fn members(&self) -> impl Iterator<Item = &Peer> {
         self.foca.iter_members().map(Member::id)
     }
 
-    /// States of the active members.
+    /// Returns the SWIM states of the other active members.
     pub(super) fn active_states(&self) -> impl Iterator<Item = &Member<Peer>> {
         self.foca.iter_members()
     }
 
-    /// States of all members, failed ones included, and of former lives of this node.
+    /// Returns the SWIM states of all members, including failed ones and earlier generations of this node.
     pub(super) fn states(&self) -> impl Iterator<Item = &Member<Peer>> {
         self.foca.iter_membership_state()
     }
 
-    /// Rumours that wait to be passed on.
+    /// Returns the number of rumours queued for dissemination.
     pub(super) fn backlog(&self) -> Backlog {
         Backlog { updates: self.foca.updates_backlog(), items: self.foca.custom_broadcast_backlog() }
     }
 
-    /// Number of inputs that foca refused.
+    /// Returns the number of inputs that foca rejected.
     pub(super) fn refused(&self) -> u64 {
         self.refused
     }
 }
 
-/// Numbers of rumours that wait to be passed on.
+/// The lengths of the queues of rumours awaiting dissemination.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Backlog {
-    /// States of members.
+    /// Number of queued membership updates.
     pub updates: usize,
-    /// Items beside them: metadata, goodbyes, accusations.
+    /// Number of queued piggybacked items: metadata, leave messages and accusations.
     pub items: usize,
 }
 
-/// A member's state without its suspicion: nobody would follow that up in a new life of the engine.
+/// Returns a member's state reset to alive. A restarted engine has no timer that would resolve a suspicion.
 fn without_suspicion(member: Member<Peer>) -> Member<Peer> {
     Member::new(*member.id(), member.incarnation(), State::Alive)
 }

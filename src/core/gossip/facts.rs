@@ -1,10 +1,10 @@
-//! Facts that a part may look at beside its own state.
+//! The read-only context that gossip components use in addition to their own state.
 
 use std::time::{Duration, Instant};
 
 use super::{engine::Engine, horizon::Horizon, peer::Peer, roster::Roster, timing::Timing};
 
-/// The cluster as it is at one moment, to be read by parts that do not own it.
+/// A read-only view of the cluster at one instant, shared with the gossip components.
 #[derive(Clone, Copy)]
 pub(super) struct Facts<'a> {
     pub(super) now: Instant,
@@ -12,35 +12,35 @@ pub(super) struct Facts<'a> {
     pub(super) timing: &'a Timing,
     pub(super) engine: &'a Engine,
     pub(super) roster: &'a Roster,
-    /// Set shortly after this node gave way to another half of the cluster: its former side may still be wrong about the
-    /// other.
+    /// True shortly after this node rejoined following a partition, while nodes on its former side may still consider
+    /// the other side failed.
     pub(super) is_settling: bool,
 }
 
 impl Facts<'_> {
-    /// This node in its present life.
+    /// Returns this node's identity in its current generation.
     pub(super) fn me(&self) -> Peer {
         self.engine.me()
     }
 
-    /// Number of active nodes, this one included.
+    /// Returns the number of active nodes, including this one.
     pub(super) fn size(&self) -> usize {
         self.engine.size()
     }
 
-    /// Number of active nodes beside this one.
+    /// Returns the number of active nodes, excluding this one.
     pub(super) fn others(&self) -> usize {
         self.size() - 1
     }
 
-    /// Time for which this node has heard nobody at all, if that is long.
+    /// Returns how long this node has heard from no peer, if that exceeds the isolation timeout.
     pub(super) fn long_silence(&self) -> Option<Duration> {
         self.roster.silence(self.now).filter(|silence| *silence > self.timing.deaf_after())
     }
 }
 
-/// Facts of the parts given, at a time. A method would borrow all parts, and no other could be told the facts; this
-/// borrows those that are read.
+/// Builds the read-only context from the components and the current time. It is a macro so that it borrows only the
+/// fields that it reads; a method would borrow all components and prevent mutating any of them.
 macro_rules! facts {
     ($parts:expr, $now:expr) => {
         $crate::gossip::facts::Facts {

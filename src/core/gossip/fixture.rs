@@ -1,4 +1,4 @@
-//! A small cluster as one node sees it, for tests of single parts.
+//! Test fixture: one node's view of a small cluster, for unit tests of single components.
 
 use std::{
     sync::Arc,
@@ -23,35 +23,35 @@ use crate::{
     signing::fixture::key,
 };
 
-/// The node of this number, in its first life.
+/// Returns the test node with this number, in its first generation.
 pub(super) fn peer(number: u8) -> Peer {
     Peer::new(key(number).id(), ([10, 0, 0, number], 7946).into(), Epoch(1), 0)
 }
 
-/// The cluster that all of them are in.
+/// Returns the cluster name that all test nodes use.
 pub(super) fn cluster() -> ClusterName {
     "chronik".parse().unwrap()
 }
 
-/// The goodbye of a node's first life.
+/// Returns the signed leave message of a test node's first generation.
 pub(super) fn goodbye(number: u8) -> Goodbye {
     Goodbye::say(&key(number), &cluster(), peer(number))
 }
 
-/// Any instant will do to count from.
+/// Returns an arbitrary instant to use as the start of a test.
 #[expect(clippy::disallowed_methods, reason = "nothing depends on which time it is")]
 pub(super) fn start() -> Instant {
     Instant::now()
 }
 
-/// Metadata of a node, in this version.
+/// Returns a test node's signed metadata record with the given version.
 pub(super) fn record(number: u8, version: u32) -> Arc<Record> {
     let metadata = Metadata::nameless(peer(number).id);
     let stamp = Stamp { epoch: Epoch(1), version };
     Record::write(&key(number), &cluster(), (peer(number).addr(), stamp, 0), metadata).unwrap()
 }
 
-/// Node 1, and the members that it knows.
+/// Node 1's view of the cluster.
 pub(super) struct View {
     pub(super) engine: Engine,
     pub(super) roster: Roster,
@@ -62,7 +62,7 @@ pub(super) struct View {
 }
 
 impl View {
-    /// Node 1 and the members of these numbers, all of them alive.
+    /// Creates node 1's view with the given members, all alive.
     pub(super) fn of(numbers: impl IntoIterator<Item = u8>) -> Self {
         let now = start();
         let (timing, horizon) = (Timing::LAN, Horizon::new(Epoch(0), now));
@@ -74,7 +74,7 @@ impl View {
         view
     }
 
-    /// Has the engine take a state, and the roster follow it.
+    /// Applies a member state to the SWIM engine and updates the member table.
     pub(super) fn apply(&mut self, member: Member<Peer>) {
         self.engine.apply(member, super::action::Telling::Quiet);
         while self.engine.poll_output().is_some() {}
@@ -82,12 +82,12 @@ impl View {
         self.roster.refresh(touched, &self.engine, MemberStatus::Alive, self.now);
     }
 
-    /// Has the engine suspect a member.
+    /// Marks a member as suspect.
     pub(super) fn suspect(&mut self, number: u8, incarnation: u16) {
         self.apply(Member::new(peer(number), incarnation, State::Suspect));
     }
 
-    /// Takes note of direct contact with a member.
+    /// Records direct contact with a member.
     pub(super) fn hear(&mut self, number: u8) {
         self.roster.note_heard(peer(number), self.now);
     }

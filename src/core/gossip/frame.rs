@@ -1,8 +1,8 @@
-//! Requests, replies and metadata as bytes: CBOR with numbered fields, of which unknown ones are skipped.
+//! CBOR encoding of requests, replies and metadata. Fields are numbered, and unknown fields are skipped.
 
 use minicbor::{Decode, Encode};
 
-/// Error for bytes that are no such frame.
+/// An error decoding a frame.
 #[derive(Debug, thiserror::Error)]
 #[error("does not read: {0}")]
 pub(super) struct FrameError(String);
@@ -13,12 +13,12 @@ impl FrameError {
     }
 }
 
-/// Reads a value that `write` wrote, here or in another version.
+/// Decodes a value that this or another version of the agent encoded with `write`.
 pub(super) fn read<'b, T: Decode<'b, ()>>(bytes: &'b [u8]) -> Result<T, FrameError> {
     minicbor::decode(bytes).map_err(|error| FrameError(error.to_string()))
 }
 
-/// Writes a value.
+/// Encodes a value as CBOR.
 pub(super) fn write<T: Encode<()>>(value: &T) -> Vec<u8> {
     minicbor::to_vec(value).expect("writing to a vector cannot fail")
 }

@@ -1,16 +1,17 @@
-//! The latest epoch that is believed: epochs are times, and no clock is a year ahead. Without it one packet could use up the
-//! numbers of a node, which then could never be heard again.
+//! Rejects implausible epochs. Epochs are timestamps, and no clock is assumed to be more than a year ahead. Without
+//! this limit, one packet could exhaust a node's epochs and lock it out of the cluster permanently.
 
 use std::time::{Duration, Instant};
 
 use crate::node::Epoch;
 
-/// Time by which another node's clock may be ahead of this one's.
+/// Maximum time by which another node's clock may be ahead of this node's.
 const AHEAD: Duration = Duration::from_secs(366 * 86_400);
-/// 2026-01-01: a clock before that has not been set, and tells nothing about others.
+/// 2026-01-01 as an epoch. A local clock earlier than this is assumed to be unset and is not used to judge other nodes'
+/// epochs.
 const SET_FROM: Epoch = Epoch(1_767_225_600_000);
 
-/// This node's clock, as far as its start tells.
+/// An estimate of wall-clock time, from this node's startup epoch and the monotonic clock.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Horizon {
     start: Epoch,
@@ -18,17 +19,18 @@ pub(super) struct Horizon {
 }
 
 impl Horizon {
-    /// The horizon of a node that started at `at`, in this epoch.
+    /// Creates the estimate for a node that started at instant `at` with epoch `start`.
     pub(super) fn new(start: Epoch, at: Instant) -> Self {
         Self { start, at }
     }
 
-    /// The time since 1970, by this node's clock as it was at its start.
+    /// Returns the estimated Unix time: the startup epoch plus the time elapsed since startup.
     pub(super) fn since_1970(&self, now: Instant) -> Duration {
         Duration::from_millis(self.start.0).saturating_add(now.saturating_duration_since(self.at))
     }
 
-    /// True if a life of this epoch may have begun by `now`.
+    /// Returns true if `epoch` is plausible at `now`: below the maximum and, if the local clock is set, at most a year
+    /// ahead.
     pub(super) fn reaches(&self, epoch: Epoch, now: Instant) -> bool {
         let latest = self.since_1970(now).saturating_add(AHEAD);
         epoch < Epoch::LAST && (self.start < SET_FROM || u128::from(epoch.0) <= latest.as_millis())
