@@ -1,5 +1,5 @@
-//! Joining: the addresses worth dialling, and the endless loop that dials them. Alone is not dead; a node without members
-//! asks every address it has ever heard of, for ever, and one with members keeps trying those that are missing.
+//! Joining and rejoining the cluster. A node without members retries all known addresses indefinitely, and a node with
+//! members keeps dialling the addresses that are missing from its cluster.
 
 #[cfg(test)]
 mod checker;
@@ -27,57 +27,60 @@ use super::{
 };
 use crate::bootstrap::protocols::{Mismatch, Protocols};
 
-/// Number of seeds that a node wants to reach when it joins; one more costs a stream, one less a single point of failure.
+/// Number of seeds that a joining node tries to reach. Each costs a connection, but too few would be a single point of
+/// failure.
 const WANTED: usize = 3;
-/// Upper bound on addresses dialled at the same moment; a round over more of them waits for some dials to end.
+/// Maximum number of concurrent join dials. A round with more addresses waits for some dials to finish.
 const MAX_OUTSTANDING: usize = 96;
-/// Upper bound on rounds that wait to begin. Each provider's first list brings one, beside that of the start.
+/// Maximum number of scheduled join rounds. Startup schedules one, and each provider's first seed list adds another.
 const MAX_PLANNED: usize = 4;
 
-/// Upper bound on addresses remembered because an operator asked for them; the one asked for longest ago makes room.
+/// Maximum number of operator-supplied join addresses to remember. The oldest is evicted first.
 const MAX_ASKED: usize = 1_024;
-/// Time for which such an address is dialled without an answer: as long as a host may take to come up again after a repair.
+/// Time for which an operator-supplied address is retried without a response, long enough for a host to return from
+/// repair.
 const ASKED_FOR: Duration = Duration::from_secs(3_600);
-/// Upper bound on addresses remembered to have answered, beyond the seeds.
+/// Maximum number of addresses, in addition to the seeds, that are remembered as having responded.
 const MAX_ANSWERED: usize = 1_024;
 
-/// Addresses worth dialling, the round of dialling under way, and operators' requests to join.
+/// Join state: candidate addresses, the current round of dials, and operators' pending join requests.
 #[derive(Debug)]
 pub(super) struct Joining {
-    /// Addresses that the providers list now.
+    /// Addresses that the discovery providers currently list.
     seeds: BTreeSet<SocketAddr>,
-    /// Addresses that an operator asked to join, and when one last asked for it, or it answered.
+    /// Addresses that an operator asked to join, each with the time of the last request or response.
     asked: BTreeMap<SocketAddr, Instant>,
-    /// Members of the last run, from the state directory.
+    /// Member addresses from the previous run, loaded from the state directory.
     cached: BTreeSet<SocketAddr>,
     /// Addresses that turned out to be this node.
     own: BTreeSet<SocketAddr>,
-    /// Addresses from which an agent has answered, whatever address it gives itself.
+    /// Addresses at which an agent has responded, whatever address it advertises.
     answered: BTreeSet<SocketAddr>,
     /// Seeds whose latest response named another cluster.
     other_cluster: BTreeSet<SocketAddr>,
     findings: Findings,
     round: Option<Round>,
-    /// Number of dials of rounds under way, also of those before this one.
+    /// Number of unfinished join dials, including those from earlier rounds.
     outstanding: usize,
-    /// Number of rounds that wait to begin.
+    /// Number of scheduled rounds that have not started.
     planned: usize,
-    /// Number of rounds in a row that reached nobody.
+    /// Number of consecutive rounds that reached no agent.
     fruitless: u32,
-    /// Operators' requests under way.
+    /// Operators' pending join requests.
     joins: BTreeMap<JoinId, Join>,
     next_join: u64,
 }
 
-/// An operator's request to contact some addresses.
+/// An operator's request to join a set of addresses.
 #[derive(Debug)]
 struct Join {
     outstanding: usize,
-    /// Addresses whose dial has ended, each with the reason if it failed.
+    /// Addresses whose dial has finished, each with its error if it failed.
     ended: Vec<(SocketAddr, Option<String>)>,
 }
 
-/// One attempt to reach a few of many addresses: a few at first, then twice as many, until enough have answered.
+/// One join attempt over the candidate addresses. It dials them in batches of doubling size until enough have
+/// responded.
 #[derive(Debug)]
 struct Round {
     /// All addresses of this round; `None` if they fit into one batch.
@@ -89,7 +92,8 @@ struct Round {
 }
 
 impl Joining {
-    /// A node at `own` that knew `cached` in its last run. Its first round is planned.
+    /// Creates the join state for a node at `own`, with the member addresses cached from its previous run. The first
+    /// round counts as scheduled.
     pub(super) fn new(own: SocketAddr, cached: Vec<SocketAddr>) -> Self {
         Self {
             seeds: BTreeSet::new(),
@@ -108,7 +112,7 @@ impl Joining {
         }
     }
 
-    /// Takes `seeds` as what the providers list now. Returns whether there is a new one among them.
+    /// Replaces the seed addresses. Returns true if there is a new one that is not this node's own address.
     pub(super) fn set_seeds(&mut self, seeds: impl IntoIterator<Item = SocketAddr>) -> bool {
         let seeds: BTreeSet<_> = seeds.into_iter().collect();
         let any_new = seeds.difference(&self.seeds).any(|addr| !self.own.contains(addr));
@@ -118,7 +122,7 @@ impl Joining {
         any_new
     }
 
-    /// Contacts `addrs` at an operator's request, and keeps them among the addresses worth dialling.
+    /// Dials `addrs` at an operator's request and remembers them for later join rounds.
     pub(super) fn join(
         &mut self,
         addrs: impl IntoIterator<Item = SocketAddr>,
@@ -149,12 +153,12 @@ impl Joining {
         }
     }
 
-    /// Forgets addresses of operators that have not answered for a long time.
+    /// Removes operator-supplied addresses that have not responded within `ASKED_FOR`.
     fn forget_asked(&mut self, now: Instant) {
         self.asked.retain(|_, at| now.saturating_duration_since(*at) < ASKED_FOR);
     }
 
-    /// Takes note of how one address of an operator's request ended.
+    /// Records the result for one address of an operator's join request.
     pub(super) fn end_asked(
         &mut self,
         id: JoinId,
@@ -177,18 +181,18 @@ impl Joining {
         }
     }
 
-    /// Takes note that `addr` is this node, so that it is never dialled again.
+    /// Marks `addr` as this node's own address, so that join rounds skip it.
     pub(super) fn mark_own(&mut self, addr: SocketAddr) {
         self.own.insert(addr);
         self.findings.clear(addr);
     }
 
-    /// True if `addr` is this node's.
+    /// Returns true if `addr` is known to be one of this node's own addresses.
     pub(super) fn is_own(&self, addr: SocketAddr) -> bool {
         self.own.contains(&addr)
     }
 
-    /// Takes note that an agent answers at `addr`; this is remembered as long as a provider lists it.
+    /// Records that an agent responded at `addr`. This is remembered at least as long as a provider lists the address.
     pub(super) fn mark_answered(&mut self, addr: SocketAddr, now: Instant) {
         if let Some(at) = self.asked.get_mut(&addr) {
             *at = now;
@@ -255,7 +259,7 @@ impl Joining {
         self.answered.contains(&addr) || self.own.contains(&addr) || self.other_cluster.contains(&addr)
     }
 
-    /// Begins a round over all addresses, those of failed members too, and plans the next.
+    /// Starts a join round over all known addresses, including those of failed members, and schedules the next round.
     pub(super) fn begin_round(&mut self, facts: &Facts<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
         self.forget_asked(facts.now);
         let failed = facts.roster.failed(facts.me().id).map(|peer| peer.addr());
@@ -268,8 +272,9 @@ impl Joining {
         }
     }
 
-    /// Begins a round in random order. A round over thousands of addresses takes minutes if nobody answers, and begun anew
-    /// it would never come to the last of them: it goes on, and new addresses come next. Returns whether a round began.
+    /// Starts a round in random order and returns true, unless a large round is still running. Such a round takes
+    /// minutes if no host responds, and restarting it would never reach its last addresses. It therefore continues,
+    /// with new addresses dialled next.
     fn try_begin_round(&mut self, failed: impl Iterator<Item = SocketAddr>, rng: &mut StdRng) -> bool {
         let known = self.seeds.iter().chain(self.asked.keys()).chain(&self.cached).copied();
         let all: BTreeSet<_> = known.chain(failed).filter(|addr| !self.own.contains(addr)).collect();
@@ -288,33 +293,34 @@ impl Joining {
         waiting.shuffle(rng);
         let long = (waiting.len() > MAX_OUTSTANDING).then_some(all);
         if long.is_some() {
-            // An address at which an agent has been is more likely to have one.
+            // Dial addresses that have had an agent first, because they are more likely to have one now.
             waiting.sort_by_key(|addr| self.cached.contains(addr) || self.answered.contains(addr));
         }
         self.round = Some(Round { long, waiting, reached: 0, width: WANTED });
         true
     }
 
-    /// Plans one more round, unless enough wait to begin. Returns whether it did.
+    /// Reserves one more scheduled round. Returns false if the limit has been reached.
     fn try_plan(&mut self) -> bool {
         let may = self.planned < MAX_PLANNED;
         self.planned += usize::from(may);
         may
     }
 
-    /// Plans a round for now, because the engine has become idle.
+    /// Schedules a join round immediately, because the SWIM engine has no active members left.
     pub(super) fn plan_now(&mut self, facts: &Facts<'_>, out: &mut Vec<Action>) {
         if self.try_plan() {
             out.push(Action::At(facts.now, Tick::JoinRound));
         }
     }
 
-    /// Takes note that the time of a planned round has come.
+    /// Records that a scheduled round's timer has fired.
     pub(super) fn note_due(&mut self) {
         self.planned = self.planned.saturating_sub(1);
     }
 
-    /// Dials the next addresses of the round, and sees to it that more follow; nothing once the round is over.
+    /// Dials the round's next batch of addresses and schedules the following batch. Does nothing if the round has
+    /// finished.
     pub(super) fn widen(&mut self, timing: &Timing, out: &mut Vec<Action>) {
         let Some(addrs) = self.next_batch() else { return };
         let ask = |to| Action::Ask { to, question: Question::State, purpose: Purpose::Round };
@@ -322,7 +328,8 @@ impl Joining {
         out.push(Action::After(Wait::Exactly(timing.widen_after), Tick::Widen));
     }
 
-    /// The addresses to dial now, none while too many have not answered; `None` when the round is over.
+    /// Returns the next batch of addresses, which is empty while too many dials are unfinished, or `None` if the round
+    /// has finished.
     fn next_batch(&mut self) -> Option<Vec<SocketAddr>> {
         let round = self.round.as_mut()?;
         if round.reached >= WANTED || round.waiting.is_empty() {
@@ -336,7 +343,7 @@ impl Joining {
         Some(round.waiting.split_off(round.waiting.len() - count))
     }
 
-    /// Takes note that one of the round's dials has ended.
+    /// Records the result of one dial in a join round.
     pub(super) fn note_ended(&mut self, dial: DialEnd) {
         if dial == DialEnd::Reached {
             self.fruitless = 0;
@@ -347,8 +354,8 @@ impl Joining {
         }
     }
 
-    /// Dials one missing address, or none this time: a failed member may be back, and a seed that is no member may be the
-    /// door to another half of the cluster.
+    /// Dials at most one missing address, to heal partitions. A failed member may have recovered, and a seed that is
+    /// not a member may belong to another half of the cluster.
     pub(super) fn heal(&mut self, facts: &Facts<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
         self.forget_asked(facts.now);
         self.findings.expire(&self.seeds, facts);
@@ -359,8 +366,8 @@ impl Joining {
         }
     }
 
-    /// One missing address, with such a probability that each is dialled about once a period by all `active` nodes
-    /// together.
+    /// Picks at most one missing address. The probability is chosen so that all `active` nodes together dial each
+    /// address about once per period.
     fn choose_missing(
         &self,
         active: impl Iterator<Item = SocketAddr>,
@@ -368,7 +375,7 @@ impl Joining {
         rng: &mut StdRng,
     ) -> Option<SocketAddr> {
         let mut missing: BTreeSet<_> = self.seeds.iter().chain(self.asked.keys()).copied().collect();
-        // The members are many, the seeds often few.
+        // Remove members from the seed set instead of collecting them: there are usually far more members than seeds.
         let mut count = 0;
         for addr in active {
             count += 1;
@@ -379,18 +386,18 @@ impl Joining {
             self.findings.incompatible().map(|(addr, _)| addr).filter(|addr| self.cached.contains(addr)),
         );
         missing.retain(|addr| !self.own.contains(addr));
-        // The addresses are few enough to pick by walking.
+        // The set is small enough for a linear scan.
         let nth = rng.random_range(0..missing.len().max(count).max(1));
         missing.into_iter().nth(nth)
     }
 }
 
-/// End of a dial of a round.
+/// The result of one dial in a join round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DialEnd {
-    /// An agent answered.
+    /// An agent responded.
     Reached,
-    /// None did.
+    /// The dial failed or was skipped.
     Failed,
 }
 
@@ -434,7 +441,7 @@ mod tests {
             silent += addrs.len();
             dialled.extend(addrs);
             assert!(silent <= MAX_OUTSTANDING);
-            // Some time-outs are over; at times none is.
+            // Let a random number of dials time out, possibly none.
             let over = rng.random_range(0..=silent.min(40));
             (0..over).for_each(|_| joining.note_ended(DialEnd::Failed));
             silent -= over;

@@ -1,14 +1,14 @@
-//! Questions about keyrings and their answers, as bytes.
+//! Wire format of keyring requests and responses.
 
 use minicbor::{Decode, Encode, bytes::ByteVec};
 use zeroize::Zeroizing;
 
 use crate::wire::{Key, KeyChange, KeyId, KeyState};
 
-/// Upper bound on the bytes in which a member may say what is wrong with its keyring.
+/// Maximum length in bytes of the keyring error that a member reports.
 const MAX_TROUBLE: usize = 1_024;
 
-/// Question about a keyring.
+/// A request to list or change a member's gossip encryption keys.
 #[derive(Debug, Encode, Decode)]
 pub(super) enum KeyRequest {
     #[n(0)]
@@ -22,7 +22,7 @@ pub(super) enum KeyRequest {
 }
 
 impl KeyRequest {
-    /// Writes a change, or a mere question.
+    /// Builds the request for a key change, or a list request if there is no change.
     pub(super) fn new(change: Option<&KeyChange>) -> Self {
         match change {
             None => Self::List,
@@ -32,7 +32,7 @@ impl KeyRequest {
         }
     }
 
-    /// Reads it; `None` if its bytes are no key or no name of one.
+    /// Parses the request. Returns `None` if the key or key id has the wrong length.
     pub(super) fn read(&self) -> Option<Asked> {
         let id = |bytes: &ByteVec| bytes.as_slice().try_into().ok().map(KeyId::from_bytes);
         let change = match self {
@@ -48,7 +48,7 @@ impl KeyRequest {
     }
 }
 
-/// State of a keyring.
+/// A member's keyring response: its key ids and its last keyring error.
 #[derive(Debug, Encode, Decode)]
 #[cbor(map)]
 pub(super) struct KeyReply {
@@ -58,23 +58,23 @@ pub(super) struct KeyReply {
     trouble: Option<String>,
 }
 
-/// Meaning of a question.
+/// A parsed keyring request.
 #[derive(Debug)]
 pub(super) enum Asked {
-    /// The state of the keyring alone.
+    /// Report the keyring's state.
     State,
-    /// A change of it, and its state.
+    /// Apply this change and report the keyring's state.
     Change(KeyChange),
 }
 
 impl KeyReply {
-    /// Writes it.
+    /// Builds the response from a keyring's state.
     pub(super) fn new(state: &KeyState) -> Self {
         let keys: Vec<u8> = state.keys.iter().flat_map(|id| id.to_bytes()).collect();
         Self { keys: keys.into(), trouble: state.trouble.clone() }
     }
 
-    /// Reads it.
+    /// Parses the response, truncating an overlong error message.
     pub(super) fn read(self) -> KeyState {
         let keys = self.keys.as_chunks().0.iter().map(|id| KeyId::from_bytes(*id)).collect();
         let mut trouble = self.trouble;

@@ -1,7 +1,7 @@
-//! The keyrings of the whole cluster: what one agent asks all the others to do with theirs, and what they say.
+//! Cluster-wide keyring operations: sends list and change requests to all members and collects their responses.
 //!
-//! A change is done by the owner of the keyring, the running agent's file; here it is only told. A member answers how its
-//! keyring stands, so an agent that asked for a change asks again until it is done everywhere.
+//! This module only emits a change as an event; the running agent applies it to its key file. A member responds with
+//! its current keyring, so the requester must repeat the request until every member has applied the change.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -19,16 +19,16 @@ use crate::{
     wire::{KeyChange, KeyState, Keyring, Kind, MemberKeys, Opened, WireError},
 };
 
-/// Questions about keyrings under way, and what is wrong with our own.
+/// Pending keyring requests, and this node's last keyring error.
 #[derive(Debug, Default)]
 pub(super) struct Keyrings {
     questions: BTreeMap<KeysId, KeysQuestion>,
     next_question: u64,
-    /// Reason for which the keys stay as they are; every member that asks is told.
+    /// The error that prevented the last keyring update. It is reported to every member that asks.
     trouble: Option<String>,
 }
 
-/// A question to all members.
+/// A keyring request to all members, with the responses received so far.
 #[derive(Debug)]
 struct KeysQuestion {
     outstanding: usize,
@@ -36,22 +36,23 @@ struct KeysQuestion {
 }
 
 impl Keyrings {
-    /// Takes note that the keys were changed as they should be.
+    /// Clears the keyring error after a successful update.
     pub(super) fn clear_trouble(&mut self) {
         self.trouble = None;
     }
 
-    /// Takes note of a reason for which the keys stay as they are.
+    /// Records why the keyring could not be updated.
     pub(super) fn set_trouble(&mut self, trouble: String) {
         self.trouble = Some(trouble);
     }
 
-    /// State of a keyring of ours.
+    /// Returns the key ids in `keyring` together with this node's last keyring error.
     pub(super) fn state(&self, keyring: &Keyring) -> KeyState {
         KeyState { keys: keyring.ids().collect(), trouble: self.trouble.clone() }
     }
 
-    /// Asks every member that has not left how its keyring stands and, if a change is given, to do it, this node too.
+    /// Queries the keyring of every member that has not left and, if `change` is given, asks them and this node to
+    /// apply it.
     pub(super) fn ask(
         &mut self,
         change: Option<KeyChange>,
@@ -75,13 +76,14 @@ impl Keyrings {
         id
     }
 
-    /// Has the owner of the keyring change it. What was wrong before does not come of this.
+    /// Emits the event that makes the agent apply a key change, and clears any earlier error, which is unrelated to
+    /// this change.
     fn change(&mut self, change: KeyChange, out: &mut Vec<Action>) {
         self.trouble = None;
         out.push(Action::Emit(Event::ChangeKeys(change)));
     }
 
-    /// Answers another member's question; `None` if it does not read.
+    /// Answers another member's keyring request. Returns `None` if the request is malformed.
     pub(super) fn answer(
         &mut self,
         request: &KeyRequest,
@@ -95,7 +97,7 @@ impl Keyrings {
         Some(KeyReply::new(&self.state(own)))
     }
 
-    /// Takes in what one member said, or the reason for which it did not.
+    /// Records one member's response or error, and emits the result once all members are accounted for.
     pub(super) fn end(
         &mut self,
         id: KeysId,
@@ -123,7 +125,7 @@ impl Keyrings {
     }
 }
 
-/// A member's answer to the question for its keyring.
+/// Decodes a member's response to a keyring request.
 pub(super) fn read_answer(id: NodeId, addr: SocketAddr, answer: Result<Opened<'_>, String>) -> MemberKeys {
     MemberKeys { id, addr, state: answer.and_then(|opened| read_state(&opened)) }
 }

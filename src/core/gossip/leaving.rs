@@ -1,4 +1,4 @@
-//! The goodbye: to every member at once, then by rumour for a few rounds more.
+//! Graceful leave: the leave message is sent directly to members, then gossiped for a few rounds.
 
 use std::net::SocketAddr;
 
@@ -14,21 +14,21 @@ use super::{
 };
 use crate::signing::Seal;
 
-/// Number of rounds in which the goodbye is said: with three listeners a round, five reach everyone of a dozen and start
-/// the rumour in any larger cluster.
+/// Number of gossip rounds for the leave message. At three recipients per round, five rounds cover a dozen members and
+/// start the rumour in any larger cluster.
 const GOODBYES: u8 = 5;
-/// Round in which members are told directly once more.
+/// The round in which the leave message is sent directly to members a second time.
 const DIRECT_AGAIN: u8 = 2;
-/// Upper bound on members that are told directly; the rumour tells the rest.
+/// Maximum number of members that are sent the leave message directly. The rest learn it through gossip.
 const DIRECT_GOODBYES: usize = 128;
 
-/// Says goodbye directly.
+/// Sends the leave message directly to up to `DIRECT_GOODBYES` randomly chosen members.
 pub(super) fn say(facts: &Facts<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
     let listeners: Vec<SocketAddr> = facts.engine.members().map(Peer::addr).sample(rng, DIRECT_GOODBYES);
     out.push(Action::SayGoodbye(listeners));
 }
 
-/// Says it once more by rumour, or ends when it has been said often enough.
+/// Gossips the leave message for one more round, or emits `Event::Left` if all rounds are done or no members remain.
 pub(super) fn repeat(round: u8, facts: &Facts<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
     if round >= GOODBYES || facts.others() == 0 {
         return out.push(Action::Emit(Event::Left));
@@ -40,12 +40,12 @@ pub(super) fn repeat(round: u8, facts: &Facts<'_>, rng: &mut StdRng, out: &mut V
     out.push(next_after(round, facts));
 }
 
-/// The round after this one.
+/// Returns the action that schedules the leave round after `round`.
 pub(super) fn next_after(round: u8, facts: &Facts<'_>) -> Action {
     Action::After(Wait::Exactly(facts.timing.gossip_period), Tick::Goodbye(round + 1))
 }
 
-/// Payload of a goodbye.
+/// Encodes a leave message as a datagram payload.
 pub(super) fn payload(goodbye: &Goodbye) -> Vec<u8> {
     let mut payload = Vec::new();
     put_life(goodbye.life(), &mut payload);
@@ -53,7 +53,7 @@ pub(super) fn payload(goodbye: &Goodbye) -> Vec<u8> {
     payload
 }
 
-/// The life that says goodbye, and its signature.
+/// Decodes a leave message into the leaving peer and its unverified signature.
 pub(super) fn read(payload: &[u8]) -> Option<(Peer, Seal)> {
     let mut bytes = payload;
     let life = get_life(&mut bytes).ok()?;

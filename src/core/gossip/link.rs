@@ -1,4 +1,5 @@
-//! The link to the network: what is sealed and opened, the streams under way, and the senders whose packets do not open.
+//! The network boundary: encodes and encrypts outgoing packets, decodes incoming ones, tracks outbound connections, and
+//! reports senders whose packets cannot be decrypted.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -28,68 +29,69 @@ use crate::{
     },
 };
 
-/// Shortest time between two lines in the log about packets that do not open.
+/// Minimum interval between log warnings about packets that cannot be decrypted.
 const TOLD_EVERY: Duration = Duration::from_secs(60);
-/// Error of a reply that comes without an answer from an agent, if there are keys.
+/// Error message used when encryption is on and the peer closes the connection without responding.
 const WRONG_KEY: &str = "wrong key, or no chronik-agent there: it closed the connection without an answer, as an agent \
                          does that has no key in common with this one; compare `chronik-agent info` on both";
 
-/// The link to the network.
+/// The packet and connection state of the gossip layer.
 #[derive(Debug)]
 pub(super) struct Link {
     wire: Wire,
-    /// Streams under way.
+    /// Outbound requests that are queued or in flight.
     exchanges: BTreeMap<ExchangeId, Exchange>,
     next_exchange: u64,
     /// Datagrams to send.
     transmits: VecDeque<Transmit>,
-    /// Streams to open, and their number under way.
+    /// The dial queue, which limits concurrent outbound connections.
     dials: Dials,
-    /// Datagrams for one address that go back over the stream by which it asks, while it is answered.
+    /// Datagrams collected while answering a SWIM message received over TCP, to be returned on the same connection.
     answering: Option<Answering>,
-    /// Addresses that have shown that they are there; nobody counts without keys before.
+    /// Address validation state. Without encryption, traffic to an address is limited until it is validated.
     echoes: Echoes,
-    /// The last sender that has no key in common with this node.
+    /// The most recent sender that shares no encryption key with this node.
     stranger: Option<Stranger>,
-    /// Time at which the log last told of such a sender.
+    /// Time of the last log warning about a packet that could not be decrypted.
     told: Option<Instant>,
     counters: Counters,
 }
 
-/// A stream under way.
+/// An outbound request that is queued or in flight.
 #[derive(Debug)]
 struct Exchange {
     to: SocketAddr,
     purpose: Purpose,
-    /// Stamp of the request, to which the answer is bound if there are keys.
+    /// Packet id of the request. With encryption, the response is bound to it.
     stamp: Option<PacketId>,
-    /// The attempts that follow if this one is not answered.
+    /// The retries to make if this attempt gets no response.
     again: Option<Again>,
-    /// Request to send, until the stream is opened.
+    /// The request to send, kept until the connection is opened.
     content: Option<Content>,
 }
 
-/// Request of a stream that waits. The whole state is written when its turn comes: many copies of it never wait.
+/// The request of a queued dial. The full state is encoded only when the connection opens, so the queue never holds
+/// copies of it.
 #[derive(Debug)]
 pub(super) enum Content {
-    /// This node's state.
+    /// This node's full state.
     State,
-    /// Its digest.
+    /// The digest of this node's state.
     Digest,
-    /// Bytes that need nothing more.
+    /// An already encoded request.
     Payload(Vec<u8>),
-    /// A request that is sent once more.
+    /// A retry of an earlier request.
     Again(Again),
 }
 
-/// Datagrams that are collected for an answer.
+/// Datagrams for one peer, collected for a TCP response.
 #[derive(Debug)]
 struct Answering {
     to: SocketAddr,
     datagrams: Vec<Bytes>,
 }
 
-/// A datagram that opens.
+/// A datagram that has been decoded and, with encryption, authenticated.
 #[derive(Debug)]
 pub(super) struct Datagram<'a> {
     pub(super) opened: Opened<'a>,
@@ -97,7 +99,7 @@ pub(super) struct Datagram<'a> {
 }
 
 impl Link {
-    /// A link of a cluster's member; `secret` is random.
+    /// Creates the link. `secret` must be random; address validation cookies are derived from it.
     pub(super) fn new(wire: Wire, secret: u64) -> Self {
         let echoes = Echoes::new(secret, wire.plain_envelope());
         Self {
@@ -114,7 +116,7 @@ impl Link {
         }
     }
 
-    /// Opens a datagram; `None` if it does not open, or was seen before.
+    /// Decodes and decrypts a datagram. Returns `None` if it is invalid or a replay.
     pub(super) fn open_datagram<'a>(
         &mut self,
         from: SocketAddr,
@@ -134,23 +136,24 @@ impl Link {
         Some(Datagram { opened, freshness })
     }
 
-    /// Counts a datagram that may be an old one.
+    /// Counts a datagram that was rejected as a possible replay.
     pub(super) fn refuse_old(&mut self, from: SocketAddr) {
         self.counters.replayed += 1;
         tracing::debug!(%from, "datagram refused: it may be an old one");
     }
 
-    /// Follows the packet numbers of a sender that was a stranger until now.
+    /// Starts tracking packet numbers, for replay protection, of a sender that was unknown until now.
     pub(super) fn admit(&mut self, origin: Option<Origin>) {
         self.wire.admit(origin);
     }
 
-    /// Takes note of the key under which a peer speaks.
+    /// Records which encryption key a peer uses.
     pub(super) fn note_key(&mut self, from: SocketAddr, origin: Option<Origin>) {
         self.wire.note_key(from, origin);
     }
 
-    /// Opens a request.
+    /// Decrypts and decodes an inbound request frame. Handles freshness challenges, cluster name queries and
+    /// unsupported versions itself.
     pub(super) fn open_request(&mut self, from: SocketAddr, frame: &mut [u8], now: Instant) -> Asked {
         self.counters.exchanges_in += 1;
         let opened = match self.wire.open_whole(frame, None) {
@@ -175,7 +178,7 @@ impl Link {
             self.counters.challenged += 1;
             return Asked::Answered(Some(self.wire.seal_reply(Kind::Challenge, &[], opened.origin)));
         };
-        // Without a key, a caller is only believed about its own host.
+        // Without encryption, accept an advertised address only if its IP matches the connection's source.
         let is_credible = |addr: &SocketAddr| opened.origin.is_some() || is_same_host(from, *addr);
         if let Some(addr) = protocol::older_sender(payload).filter(is_credible) {
             self.count_refused();
@@ -199,12 +202,13 @@ impl Link {
         Asked::Answered(Some(self.wire.seal_reply(Kind::Reply, &protocol::unsupported(), request)))
     }
 
-    /// Seals the reply to a request of that origin.
+    /// Encodes a reply and, with encryption, encrypts it and binds it to the request identified by `origin`.
     pub(super) fn seal_reply(&mut self, reply: &Reply, origin: Option<Origin>) -> Bytes {
         self.wire.seal_reply(Kind::Reply, &frame::write(reply), origin)
     }
 
-    /// Ends a stream; `None` if nobody waits for its answer, or if the request is sent once more.
+    /// Completes an outbound request with its response or error. Returns `None` if the request is unknown or is being
+    /// retried.
     pub(super) fn end<'a>(
         &mut self,
         exchange: ExchangeId,
@@ -239,7 +243,8 @@ impl Link {
         Some(Ended { to, purpose, answer, failure, is_other_cluster, mismatch })
     }
 
-    /// Opens an answer. One that opens was sent after the request it answers.
+    /// Decodes and decrypts a response. A valid response is newer than its request, so it also validates the peer's
+    /// address.
     fn open_reply<'a>(
         &mut self,
         to: SocketAddr,
@@ -253,14 +258,16 @@ impl Link {
         Ok(opened)
     }
 
-    /// Opens a datagram that came in an answer, and is as new as that.
+    /// Decodes a SWIM datagram embedded in a response. It needs no replay check, because the response is known to be
+    /// fresh.
     pub(super) fn open_enclosed<'a>(&self, datagram: &'a [u8]) -> Option<Opened<'a>> {
         self.wire.open(datagram).ok().filter(|opened| opened.kind == Kind::Swim)
     }
 
-    /// Sends a SWIM message.
+    /// Sends a SWIM message, applying amplification limits if the address has not been validated.
     pub(super) fn send_swim(&mut self, to: SocketAddr, message: &[u8]) {
-        // Over a stream it goes back to whoever has opened that; and with keys all is said by members.
+        // A TCP response goes to the host that opened the connection, and with encryption only members can send, so
+        // neither needs limits.
         if self.is_free(to) && (self.goes_back(to) || !self.echoes.owes(to)) {
             self.send(to, Kind::Swim, &shorten(message));
         } else if let Some(fitted) = self.echoes.fit(to, message) {
@@ -268,47 +275,47 @@ impl Link {
         }
     }
 
-    /// True if messages to this address are an answer over a stream.
+    /// Returns true if messages to `to` are currently being collected for a TCP response.
     fn goes_back(&self, to: SocketAddr) -> bool {
         self.answering.as_ref().is_some_and(|answering| answering.to == to)
     }
 
-    /// True if messages go to this address as they are.
+    /// Returns true if messages to `to` are exempt from amplification limits.
     pub(super) fn is_free(&self, to: SocketAddr) -> bool {
         self.goes_back(to) || self.wire.keyring().is_some() || self.echoes.is_there(to)
     }
 
-    /// Takes note that a node at `addr` has opened a stream from `from`: a host that does so gets what is sent to it.
+    /// Marks a peer's advertised address `addr` as validated if the peer has connected over TCP from the same IP.
     pub(super) fn note_stream(&mut self, from: SocketAddr, addr: SocketAddr) {
         if is_same_host(from, addr) {
             self.echoes.note_there(addr);
         }
     }
 
-    /// Number of messages that were cut or not sent.
+    /// Returns the number of messages truncated or suppressed by amplification limits.
     pub(super) fn withheld(&self) -> u64 {
         self.echoes.withheld()
     }
 
-    /// State of the dials.
+    /// Returns statistics about outbound connections.
     pub(super) fn dial_use(&self) -> DialUse {
         self.dials.use_now()
     }
 
-    /// Sends a SWIM message of this node's own accord, also if a datagram was the occasion: it warns a suspect, or answers a question
-    /// that is asked seldom.
+    /// Sends a SWIM message as unsolicited, outside the reply budget, even if a datagram triggered it. Used to notify a
+    /// suspect and for rare replies.
     pub(super) fn send_own(&mut self, to: SocketAddr, message: &[u8]) {
         let answering = self.echoes.pause();
         self.send_swim(to, message);
         self.echoes.resume(answering);
     }
 
-    /// The addresses that have shown that they are there.
+    /// Returns the address validation state.
     pub(super) fn echoes(&mut self) -> &mut Echoes {
         &mut self.echoes
     }
 
-    /// Sends a datagram.
+    /// Wraps a payload in a datagram and queues it, or adds it to the TCP response being built for `to`.
     pub(super) fn send(&mut self, to: SocketAddr, kind: Kind, payload: &[u8]) {
         let payload = self.wire.seal(to, kind, payload);
         self.counters.datagrams_out += 1;
@@ -319,17 +326,17 @@ impl Link {
         }
     }
 
-    /// Collects datagrams for `to` from here on, to go back over the stream by which it asks.
+    /// Starts collecting datagrams for `to`, to be returned over the TCP connection that it opened.
     pub(super) fn begin_answer(&mut self, to: SocketAddr) {
         self.answering = Some(Answering { to, datagrams: Vec::new() });
     }
 
-    /// The datagrams that were collected; further ones are sent as such.
+    /// Stops collecting datagrams for a TCP response and returns them. Later ones are sent over UDP again.
     pub(super) fn end_answer(&mut self) -> Vec<Bytes> {
         self.answering.take().map(|answering| answering.datagrams).unwrap_or_default()
     }
 
-    /// Asks for a stream with a request.
+    /// Queues an outbound request.
     pub(super) fn ask(&mut self, to: SocketAddr, purpose: Purpose, content: Content) {
         let exchange = self.enter(to, purpose, content);
         self.dials.push(Waiting { exchange, to, purpose });
@@ -348,14 +355,14 @@ impl Link {
         exchange
     }
 
-    /// The next stream whose turn has come, and its request.
+    /// Returns the next queued dial that may start, and its request.
     pub(super) fn next_dial(&mut self) -> Option<(Waiting, Content)> {
         let waiting = self.dials.next()?;
         let content = self.exchanges.get_mut(&waiting.exchange)?.content.take()?;
         Some((waiting, content))
     }
 
-    /// Opens a stream with this request.
+    /// Builds the dial for a request's first attempt, and plans its retries.
     pub(super) fn open_stream(&mut self, waiting: &Waiting, payload: Vec<u8>) -> Dial {
         let mut untried = self.wire.keys_for(waiting.to);
         match untried.pop() {
@@ -367,7 +374,7 @@ impl Link {
         }
     }
 
-    /// Opens a stream with a request that was sent before.
+    /// Builds the dial for the current attempt of a retryable request.
     pub(super) fn open_again(&mut self, waiting: &Waiting, again: Again) -> Dial {
         let (frame, stamp) = again.seal(&mut self.wire, waiting.to);
         self.note_opened(waiting, frame, stamp, Some(again))
@@ -390,28 +397,29 @@ impl Link {
         Dial { exchange, to, frame, stamp, connect_within: CONNECT_WITHIN }
     }
 
-    /// The streams to open.
+    /// Returns the dial queue.
     pub(super) fn dials(&mut self) -> &mut Dials {
         &mut self.dials
     }
 
-    /// True if a stream to `to` is open for the same purpose.
+    /// Returns true if a request to `to` with this purpose is queued or in flight.
     pub(super) fn is_asking(&self, to: SocketAddr, purpose: Purpose) -> bool {
         self.exchanges.values().any(|exchange| exchange.to == to && exchange.purpose == purpose)
     }
 
-    /// True if a comparison with any node is under way.
+    /// Returns true if an anti-entropy sync with any node is in progress.
     pub(super) fn is_comparing(&self) -> bool {
         let comparing = |exchange: &Exchange| matches!(exchange.purpose, Purpose::Compare | Purpose::Trade);
         self.exchanges.values().any(comparing)
     }
 
-    /// Counts a packet that opened, but does not read.
+    /// Counts a packet whose envelope was valid but whose content was rejected.
     pub(super) fn count_refused(&mut self) {
         self.counters.refused += 1;
     }
 
-    /// Counts a packet that did not open. If it is for want of a common key or version, the log says so; the sender is told nothing.
+    /// Counts a packet whose envelope was rejected. A key or version mismatch is also logged as a rate-limited warning.
+    /// Nothing is sent to the sender.
     fn refuse(&mut self, from: SocketAddr, error: &WireError, now: Instant) {
         self.count_refused();
         let is_unread = match error {
@@ -436,7 +444,7 @@ impl Link {
         }
     }
 
-    /// Takes note of a sender that has no key in common with this node. Returns whether it is time to tell of it.
+    /// Records a sender that shares no encryption key with this node. Returns true if a log warning is due.
     fn note_stranger(&mut self, from: SocketAddr, why: &WireError, now: Instant) -> bool {
         self.stranger = Some(Stranger { from, why: why.clone(), at: now });
         let is_due = self.told.is_none_or(|at| now.saturating_duration_since(at) >= TOLD_EVERY);
@@ -446,32 +454,32 @@ impl Link {
         is_due
     }
 
-    /// The last sender that has no key in common with this node.
+    /// Returns the most recent sender that shares no encryption key with this node.
     pub(super) fn stranger(&self) -> Option<&Stranger> {
         self.stranger.as_ref()
     }
 
-    /// Uses other keys from now on; nothing happens if this node had none at its start.
+    /// Replaces the gossip encryption keys. Has no effect if this node was started without encryption.
     pub(super) fn set_keyring(&mut self, keyring: Keyring) {
         self.wire.set_keyring(keyring);
     }
 
-    /// The keys in use, if there are any.
+    /// Returns the gossip encryption keys, or `None` if encryption is off.
     pub(super) fn keyring(&self) -> Option<&Keyring> {
         self.wire.keyring()
     }
 
-    /// Wire by which this node speaks.
+    /// Returns the packet envelope codec, which holds the cluster name and the keys.
     pub(super) fn wire(&self) -> &Wire {
         &self.wire
     }
 
-    /// The next datagram to send.
+    /// Returns the next datagram to send.
     pub(super) fn poll_transmit(&mut self) -> Option<Transmit> {
         self.transmits.pop_front()
     }
 
-    /// Counts of packets and streams since the start.
+    /// Returns the packet and connection counters, accumulated since startup.
     pub(super) fn counters(&self) -> Counters {
         self.counters
     }
@@ -492,7 +500,7 @@ mod tests {
         wire::{Encryption, Key, Keyring},
     };
 
-    /// The next stream to open, if its request needs nothing of other parts.
+    /// Returns the next dial. Panics if its request needs state from other components.
     fn poll_dial(link: &mut Link) -> Option<Dial> {
         let (waiting, content) = link.next_dial()?;
         Some(match content {

@@ -1,5 +1,6 @@
-//! Lives: which of others are believed, and a new one of this node. That begins because others remember a later one, because they
-//! called it failed, or because another process has had its id.
+//! Generation handling: decides which generations of other nodes to accept, and starts a new generation of this node. A
+//! new one is needed if peers remember a later one, if they declared this node failed, or if another process has used
+//! its id.
 
 use std::{
     collections::BTreeSet,
@@ -37,22 +38,22 @@ use crate::{
     wire::{Kind, Opened},
 };
 
-/// Probe periods after which another process with this node's key that was seen to run is no more than remembered.
+/// Number of probe periods for which a duplicate process is assumed to be running after it raised its epoch.
 const QUIET_PERIODS: u32 = 10;
 
-/// Sender of a state.
+/// The kind of sender that a received state came from.
 pub(super) enum Told {
     /// Another node.
     Peer,
-    /// This node itself, under another address.
+    /// This node itself, reached through another address.
     Myself,
-    /// Another process with this node's id.
+    /// Another process that claims this node's id.
     Duplicate,
 }
 
 impl Parts {
-    /// Answers another node's belief about this one. A present life is defended by the engine; a later life than ours
-    /// means that our state went back in time, or that another process lives under our id.
+    /// Handles a peer's view of this node. The SWIM engine refutes suspicions about the current generation. A later
+    /// generation means that this node's state was rolled back, or that another process uses its id.
     pub(super) fn answer_claim(&mut self, claim: Member<Peer>, out: &mut Vec<Action>, now: Instant) {
         let (theirs, state) = (*claim.id(), claim.state());
         if !self.horizon.reaches(theirs.epoch(), now) {
@@ -60,7 +61,8 @@ impl Parts {
         }
         let me = self.engine.me();
         let is_present = theirs == me;
-        // Another process has led this very life, and the others would go on sending to where it was.
+        // Another process used this same generation at a different address, and peers would keep sending to that
+        // address.
         let is_taken = is_present && theirs.addr() != me.addr();
         if is_taken || (theirs.epoch() == me.epoch() && theirs.win_addr_conflict(&me)) {
             self.outlive(theirs.epoch());
@@ -68,13 +70,13 @@ impl Parts {
             self.engine.apply(claim, Telling::Aloud);
         }
         if theirs.addr() != me.addr() && theirs.epoch() != me.epoch() && state != State::Down {
-            // Our own former address, or a copy of us that runs there: it answers, or it does not.
+            // This is either this node's former address or a running duplicate. A challenge shows which.
             out.push(Action::Challenge(theirs.addr()));
         }
     }
 
-    /// Takes in that another process has signed this life with this node's key: a former one of this node, one of which its record
-    /// does not know because it went back in time, or a copy of it.
+    /// Handles a generation that another process signed with this node's key. The signer is an earlier run of this
+    /// node, a run forgotten because the state directory was rolled back, or a copy of this node.
     pub(super) fn note_other(&mut self, proof: &LifeProof, out: &mut Vec<Action>, now: Instant) {
         let (life, me) = (proof.peer(), self.engine.me());
         if !self.horizon.reaches(life.epoch(), now) {
@@ -98,9 +100,9 @@ impl Parts {
         }
     }
 
-    /// Starts a later life than `epoch`, at once and not by one renewal after the other.
+    /// Starts a generation with an epoch above `epoch`, in a single jump instead of repeated renewals.
     pub(super) fn outlive(&mut self, epoch: Epoch) {
-        // There is no later life than the last: a node that claims that one for this node is not believed.
+        // The maximum epoch cannot be exceeded, so ignore a claim that this node has reached it.
         if epoch >= Epoch::LAST {
             return;
         }
@@ -108,15 +110,15 @@ impl Parts {
         tracing::warn!(%epoch, "the cluster remembers a later start of this node; its epoch jumps past it");
         self.events.push_back(Event::SaveEpoch(epoch));
         self.engine.change_identity(self.engine.me().reborn(epoch, 0));
-        // Metadata that fitted before fits under the new epoch, too.
+        // This cannot fail: the epoch does not affect the size of the metadata.
         let _fits = self.write_metadata(self.own_metadata().clone());
     }
 
-    /// Starts the engine afresh as `me`, with this side's active members and those of the other side. Members that this
-    /// side called failed are forgotten: it was parted from them when it did.
+    /// Restarts the SWIM engine as `me`, with the currently active members plus those in `there`. Members that this
+    /// node considered failed are dropped, because it was partitioned from them at the time.
     pub(super) fn renew(&mut self, me: Peer, there: Vec<Member<Peer>>, out: &mut Vec<Action>, now: Instant) {
         let rng = StdRng::seed_from_u64(self.clock.rng().random());
-        // Another's state says who is there, and each node itself that it leads a life.
+        // A peer's member list is not enough: each generation must be proven by its own node's signature.
         let may = |member: &Member<Peer>| {
             self.roster.is_proven(member.id()) && !self.roster.is_forgotten(member.id())
         };
@@ -128,14 +130,15 @@ impl Parts {
         out.extend([Action::TellMetadata(me), Action::Gossip, Action::CompareSoon]);
     }
 
-    /// Challenges the process at an address that a stranger names, if there were not too many of late.
+    /// Challenges the process at an address supplied by an untrusted peer, subject to a rate limit.
     pub(super) fn challenge_claimed(&mut self, to: SocketAddr, now: Instant) {
         if !self.link.is_asking(to, Purpose::Duplicate) && self.link.dials().try_favour(now) {
             self.challenge(to);
         }
     }
 
-    /// Asks the process at `to` to prove whether it has this node's key, also if this node has stopped because of it.
+    /// Challenges the process at `to` to prove that it holds this node's key. Works even after this node has stopped
+    /// because of a duplicate.
     pub(super) fn challenge(&mut self, to: SocketAddr) {
         if !self.link.is_asking(to, Purpose::Duplicate)
             && let Some(challenge) = self.own.challenge(to, self.engine.me(), self.clock.rng())
@@ -145,8 +148,8 @@ impl Parts {
         }
     }
 
-    /// The proof that this process has the key of whoever asks, also while it takes part no more; it asks back if it did not know of
-    /// another one.
+    /// Answers a challenge that is signed with this node's key, even after this node has stopped gossiping. If the
+    /// challenger is a previously unknown duplicate, challenges it in return.
     pub(super) fn answer_challenge(&mut self, challenge: &Challenge) -> Option<Proof> {
         match self.own.asker(challenge)? {
             Asker::Myself => {}
@@ -156,9 +159,10 @@ impl Parts {
         Some(self.own.prove(challenge, self.engine.me(), self.phase != Phase::Running))
     }
 
-    /// Takes in the answer to a challenge, or none. Of two processes the one that started later stops, so that the one the cluster
-    /// knows stays; of two that started in the same millisecond, the one with the greater address. Once it has, the other one
-    /// begins a life after all of it, which the cluster may remember.
+    /// Handles the response to a challenge, or its absence. Of two processes with the same key, the one that started
+    /// later stops, so that the one known to the cluster stays. If both started in the same millisecond, the one with
+    /// the greater address stops. The survivor then raises its epoch above the stopped process's, which the cluster may
+    /// remember.
     pub(super) fn take_proof(&mut self, to: SocketAddr, answer: Option<&Opened<'_>>, now: Instant) {
         let reply = answer.filter(|opened| opened.kind == Kind::Reply);
         let proof = match reply.and_then(|opened| frame::read(&opened.payload).ok()) {
@@ -203,26 +207,27 @@ impl Parts {
         self.settle(now);
     }
 
-    /// True if the nodes that a message names beside its sender are members, at the addresses that they give themselves: this node
-    /// sends to them at the sender's word.
+    /// Returns true if any third node that a message asks this node to contact has proven its address with a signed
+    /// record. Otherwise a sender could direct traffic to arbitrary hosts.
     pub(super) fn are_known(&self, header: &Header<Peer>) -> bool {
         match &header.message {
             Message::PingReq { target: peer, .. }
             | Message::IndirectAck { target: peer, .. }
             | Message::ForwardedAck { origin: peer, .. } => self.roster.is_proven(peer),
-            // The answer goes to the sender alone.
+            // Any reply goes only to the sender.
             Message::IndirectPing { .. }
             | Message::Ping(_)
             | Message::Ack(_)
             | Message::Gossip
             | Message::Broadcast
             | Message::TurnUndead => true,
-            // No agent announces itself that way, and the answer to it is large.
+            // Agents never send these messages, and the reply to an announcement is large.
             Message::Announce | Message::Feed => false,
         }
     }
 
-    /// Takes out a life of another node that an operator has forgotten. One that is a member in a later life stays.
+    /// Removes a generation of another node at an operator's request. If the node is a member in a later generation, it
+    /// stays.
     pub(super) fn forget(&mut self, life: &Peer) {
         if life.id == self.engine.me().id {
             return;
@@ -233,14 +238,15 @@ impl Parts {
         }
     }
 
-    /// The answer to a life that is forgotten and speaks: it was taken for gone, so that it renews itself.
+    /// Returns, for a sender whose generation an operator has removed, a message that declares it down so that it
+    /// rejoins in a new generation.
     pub(super) fn answer_forgotten(&self, life: Peer) -> Option<Action> {
         let answer = || Action::Send(life, Draft::update(Member::down(life)));
         self.roster.is_forgotten(&life).then(answer)
     }
 
-    /// The part of another node's state that is believed: epochs that may have begun, and no life that is forgotten. `None` if
-    /// that of its sender is not.
+    /// Filters a peer's state, dropping implausible epochs and removed generations. Returns `None` if the sender itself
+    /// fails these checks.
     pub(super) fn believe(&mut self, state: SharedState, now: Instant) -> Option<SharedState> {
         let mut state = state.believed(|epoch| self.horizon.reaches(epoch, now))?;
         if let Some(told) = self.answer_forgotten(state.sender) {
@@ -252,7 +258,7 @@ impl Parts {
         Some(state)
     }
 
-    /// This node's own status.
+    /// Returns this node's own membership status.
     pub(super) fn own_status(&self) -> MemberStatus {
         match self.phase {
             Phase::Leaving => MemberStatus::Left,
@@ -260,7 +266,8 @@ impl Parts {
         }
     }
 
-    /// Leaves out of another's state the strangers that were taken off the view here and are about to be there.
+    /// Drops from a peer's state the unknown non-voters that have been absent long enough to be reaped, so that they
+    /// are not added back.
     fn leave_out_reaped(&self, state: &mut SharedState) {
         let reaped = self.timing.reap_failed.max(self.timing.reap_left);
         let is_news = |id: &NodeId| !self.roster.knows(id) && !self.partition.is_voter(id);
@@ -269,7 +276,7 @@ impl Parts {
         state.members.retain(|member| !over.contains(&member.id().id));
     }
 
-    /// Takes note for how long members have been away, by the word of another node.
+    /// Records how long members have been absent according to a peer, and checks whether they can be reaped.
     pub(super) fn note_away(&mut self, away: Vec<(NodeId, Duration)>, now: Instant) {
         for (id, away) in away {
             let life = now.checked_sub(away).and_then(|since| self.roster.note_away(id, since));
@@ -277,7 +284,8 @@ impl Parts {
         }
     }
 
-    /// Takes a life that is over off the view once it has been so for long enough. A voter stays as long as it votes: it is missed.
+    /// Removes a failed or departed member from the member table once it has been absent long enough. A voter is kept
+    /// as long as it is a voter, so that it shows as missing.
     pub(super) fn reap(&mut self, life: Peer, out: &mut Vec<Action>, now: Instant) {
         let after = match self.roster.state(&life) {
             Life::Failed => self.timing.reap_failed,
@@ -294,7 +302,7 @@ impl Parts {
         }
     }
 
-    /// Takes in a goodbye that was said to this node itself.
+    /// Verifies and processes a leave message sent directly to this node.
     pub(super) fn take_goodbye(&mut self, life: Peer, seal: Seal, now: Instant) {
         if self.roster.has_left(&life) {
             return;
@@ -306,8 +314,8 @@ impl Parts {
         self.pump(now);
     }
 
-    /// Everything that this node knows once it has done what there is to do, for a node of which it knew this record `before`: by a
-    /// former life that node sees whether its own record has gone back in time.
+    /// Finishes pending work and returns the full state for a peer. Includes `before`, the peer's previous record, if
+    /// its epoch has changed, so that the peer can detect a rollback of its own state directory.
     pub(super) fn state_for(&mut self, before: Option<Arc<Record>>, now: Instant) -> SharedState {
         self.pump(now);
         let mut state = self.shared_state();
@@ -319,7 +327,7 @@ impl Parts {
         state
     }
 
-    /// Keeps records; those of this node itself are another process's.
+    /// Stores other nodes' metadata records. A record with this node's id is handled as coming from another process.
     pub(super) fn keep_records(&mut self, records: Vec<Arc<Record>>) {
         let me = self.engine.me().id;
         let (own, others): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| record.owner() == me);
@@ -327,7 +335,8 @@ impl Parts {
         self.agenda.put_first(own.iter().map(|record| Action::NoteOther(*record.life())));
     }
 
-    /// Takes in the accounts of themselves that nodes give in a message, before what else it says of them.
+    /// Processes the signed metadata records in a message first, because its updates are accepted only for proven
+    /// generations.
     pub(super) fn take_records(&mut self, packet: &Packet<'_>, now: Instant) {
         let (src, me) = (packet.header.src, self.engine.me().id);
         for item in packet.items() {
@@ -340,20 +349,22 @@ impl Parts {
         }
     }
 
-    /// Takes over another node's state. The caller pumps.
+    /// Merges a peer's state and returns what kind of sender it came from. The caller must then run `pump`.
     pub(super) fn take_state(&mut self, state: SharedState, telling: Telling, now: Instant) -> Told {
         let (me, sender) = (self.engine.me(), state.sender);
         if sender.id == me.id {
-            // An answer of our own may have been on its way while this node renewed itself.
+            // Compare the address too: this node's reply to itself may have been in flight when it started a new
+            // generation.
             let myself = sender == me || sender.addr() == me.addr();
             if myself {
                 return Told::Myself;
             }
-            // Anybody can say so: it counts once the process at that address proves it.
+            // Any host can claim this node's id, so the process at that address must prove it first.
             self.challenge_claimed(sender.addr(), now);
             return Told::Duplicate;
         }
-        // It was said before the sender gave way or started again: it has learnt better since, or will from our answer.
+        // This state is from an earlier generation of the sender, which has since corrected it or will do so from this
+        // node's reply.
         if self.roster.peer(&sender.id).is_some_and(|known| known.win_addr_conflict(&sender)) {
             return Told::Peer;
         }

@@ -1,4 +1,4 @@
-//! The rules by which another node's state changes ours.
+//! The rules for merging a peer's member list into the local one.
 
 use foca::{Member, State};
 
@@ -10,15 +10,18 @@ use super::{
     peer::Peer,
 };
 
-/// Upper bound on members dialled because another node calls alive what this one calls failed.
+/// Maximum number of members dialled per merge because the peer lists them as alive while this node considers them
+/// failed.
 const MAX_REACHED: usize = 16;
-/// Upper bound on members of one state that change here: the engine looks through all members for each. The rest comes by the
-/// comparisons that follow.
+/// Maximum number of updates applied per merge, because the SWIM engine scans all members for each. Later syncs deliver
+/// the rest.
 const MAX_CHANGED: usize = 512;
-/// Upper bound on members that are suspected here because one state calls them failed; three messages go out for each.
+/// Maximum number of members suspected per merge because the peer lists them as failed. Each suspicion sends three
+/// messages.
 const MAX_DOUBTED: usize = 32;
 
-/// Takes over the members of another node's state, and tells others of as many as there is room for.
+/// Merges the members from a peer's state. If `telling` allows it, gossips as many updates as the rumour queue has room
+/// for.
 pub(super) fn take_over(
     theirs: Vec<Member<Peer>>,
     telling: Telling,
@@ -38,7 +41,7 @@ pub(super) fn take_over(
                 None => continue,
             }
         }
-        // The engine would look through all members for each.
+        // Skip identical entries, because the SWIM engine would scan all members for each.
         if ours.as_ref() == Some(&member) {
             continue;
         }
@@ -60,25 +63,26 @@ pub(super) fn take_over(
     out.extend(unreached.into_iter().take(MAX_REACHED).map(reach));
 }
 
-/// Consequence of one entry of another node's state.
+/// The result of merging one entry from a peer's state.
 #[derive(Debug, PartialEq, Eq)]
 enum Consequence {
-    /// It is taken over.
+    /// Apply the peer's entry.
     Apply(Member<Peer>),
-    /// The other side says failed and this one alive: one is wrong. The member is suspected here, so that it gets the
-    /// chance to refute; the other's word alone kills nobody.
+    /// The peer lists the member as failed, but it is alive here. Suspect the member so that it can refute; a peer's
+    /// claim alone never marks a member failed.
     Suspect(Member<Peer>),
-    /// This side says failed and the other alive: the member is asked directly.
+    /// The member is failed here but active on the peer. Contact the member directly.
     Reach,
-    /// It is no news.
+    /// Ignore the entry.
     Ignore,
 }
 
-/// Weighs one entry of another node's state against ours of the same node.
+/// Decides how to merge a peer's entry for a member with the local entry.
 fn weigh(theirs: &Member<Peer>, ours: Option<&Member<Peer>>) -> Consequence {
     let Some(ours) = ours else {
         return match theirs.state() {
-            // A suspicion about a stranger would register it as alive, and nobody would follow the suspicion up.
+            // Applying a suspicion about an unknown node would add it as an active member, and nothing would resolve
+            // the suspicion.
             State::Suspect => Consequence::Ignore,
             State::Alive | State::Down => Consequence::Apply(theirs.clone()),
         };

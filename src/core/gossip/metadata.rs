@@ -1,4 +1,4 @@
-//! Metadata as bytes.
+//! Wire encoding of node metadata.
 
 use std::{collections::BTreeMap, num::NonZeroU16, sync::Arc};
 
@@ -10,16 +10,18 @@ use crate::{
     node::{Endpoints, MAX_ENDPOINTS, MAX_TAGS, Role, Tags, check_endpoint, check_tag_value},
 };
 
-/// Largest record in bytes that travels as a rumour. A larger one would crowd membership updates out of the datagram and,
-/// past the engine's packet size, stay in its queue for ever (it accepts rumours that it can never send).
+/// Maximum size in bytes of metadata that is gossiped as a rumour. Larger metadata would crowd membership updates out
+/// of datagrams. Beyond the packet size it would stay queued forever, because the SWIM engine accepts rumours that it
+/// can never send.
 pub const MAX_RUMOUR: usize = 600;
-/// Largest record at all. It is sent to every member, so it is no place for data.
+/// Maximum size of encoded metadata in bytes. Metadata is replicated to every member, so it is not meant for
+/// application data.
 pub const MAX_METADATA: usize = 16 << 10;
 /// Longest agent version that is shown, in bytes.
 const MAX_VERSION: usize = 64;
 
-/// Metadata as bytes. Fields are numbered and unknown ones skipped, so that versions can be mixed in one cluster: add
-/// fields freely, reuse no number.
+/// The wire format of metadata. Fields are numbered and unknown ones are skipped, so that a cluster can mix versions.
+/// Fields may be added, but numbers must never be reused.
 #[derive(Encode, Decode)]
 #[cbor(map)]
 struct Encoded {
@@ -39,7 +41,7 @@ struct Encoded {
     config_index: Option<u64>,
     #[n(7)]
     established: Option<bool>,
-    /// Set if the server holds data; `None` if it does not say.
+    /// True if the node's server has data, false if it has none, and `None` if that is not reported.
     #[n(8)]
     holds_data: Option<bool>,
     #[n(9)]
@@ -48,10 +50,10 @@ struct Encoded {
     named: Option<u64>,
     #[n(11)]
     knowledge: Option<u64>,
-    /// Set if the node has no vote and gives none.
+    /// True if the node may not vote in the bootstrap protocol.
     #[n(12)]
     has_no_vote: Option<bool>,
-    /// Set if the node has given no vote yet.
+    /// True if the node has not yet voted in the bootstrap protocol.
     #[n(13)]
     has_not_voted: Option<bool>,
     /// The version of the agent, for display only.
@@ -59,27 +61,27 @@ struct Encoded {
     agent_version: Option<String>,
 }
 
-/// Bytes that are no metadata.
+/// An error decoding or verifying node metadata.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not metadata: {0}")]
 pub struct MetadataError(pub(super) String);
 
-/// A metadata record larger than `MAX_METADATA`.
+/// The error for encoded metadata that exceeds `MAX_METADATA`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "name, endpoints and tags take {0} bytes together, more than the {MAX_METADATA} allowed: shorten the tags"
 )]
 pub struct MetadataTooLarge(usize);
 
-/// Writes metadata.
+/// Encodes node metadata.
 ///
 /// # Errors
-/// If the bytes are too many.
+/// Fails if the result exceeds `MAX_METADATA` bytes.
 pub fn encode(metadata: &Metadata) -> Result<Vec<u8>, MetadataTooLarge> {
     encode_with_version(metadata, None)
 }
 
-/// Writes metadata together with the agent's version.
+/// Encodes node metadata together with the agent's version.
 pub(super) fn encode_with_version(
     metadata: &Metadata,
     version: Option<&str>,
@@ -110,15 +112,15 @@ pub(super) fn encode_with_version(
     if bytes.len() > MAX_METADATA { Err(MetadataTooLarge(bytes.len())) } else { Ok(bytes) }
 }
 
-/// Reads metadata that `encode` wrote, here or in another version.
+/// Decodes metadata that this or another version of the agent encoded.
 ///
 /// # Errors
-/// If the bytes are too many, or break a rule of `node`.
+/// Fails if the input is too large or malformed, or if a name, endpoint or tag breaks the validation rules in `node`.
 pub fn decode(bytes: &[u8]) -> Result<Metadata, MetadataError> {
     decode_with_version(bytes).map(|(metadata, _)| metadata)
 }
 
-/// Reads metadata and the agent's version. A version that is not safe to display is ignored.
+/// Decodes node metadata and the agent's version. A version that is not safe to display is ignored.
 pub(super) fn decode_with_version(bytes: &[u8]) -> Result<(Metadata, Option<Arc<str>>), MetadataError> {
     if bytes.len() > MAX_METADATA {
         return Err(MetadataError(format!("{} bytes", bytes.len())));

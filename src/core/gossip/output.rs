@@ -1,4 +1,4 @@
-//! Output of the gossip machine: datagrams to send, streams to open, and events that the caller has to know.
+//! Outputs of the gossip state machine: datagrams to send, connections to open, and events for the caller.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -14,80 +14,81 @@ use crate::{
 pub struct Transmit {
     /// Address to send to.
     pub to: SocketAddr,
-    /// Sealed bytes.
+    /// The complete packet, encrypted if encryption is on.
     pub payload: Bytes,
 }
 
-/// Identifies a dial, so that its answer finds back.
+/// The id that matches a response to its dial.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ExchangeId(pub(super) u64);
 
-/// A stream to open: write the frame, read one frame.
+/// An outbound connection for the caller to open. The caller writes the frame and reads one response frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dial {
-    /// Name to hand back with the answer.
+    /// The id to pass to `handle_reply` with the response.
     pub exchange: ExchangeId,
     /// Address to dial.
     pub to: SocketAddr,
-    /// Sealed frame to write.
+    /// The request frame, encrypted if encryption is on.
     pub frame: Bytes,
-    /// Its identity, if there are keys: a long answer is read only if it begins as an answer to this.
+    /// The request's packet id, if encryption is on. A large response is read only if its first bytes show that it
+    /// answers this request.
     pub stamp: Option<PacketId>,
-    /// Time that the host has to take the connection; the answer is [`NoAnswer::Unreached`] after it.
+    /// Connect timeout. If it expires, the caller reports [`NoAnswer::Unreached`].
     pub connect_within: Duration,
 }
 
-/// Reason for which a dial brought no answer.
+/// The reason why a dial got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoAnswer {
-    /// The host answers that no process listens there.
+    /// The connection was refused: no process listens at that address.
     #[error("connection refused: nothing listens there")]
     Refused,
-    /// The host has neither taken nor refused the connection within this time.
+    /// The connection was neither accepted nor refused within this timeout.
     #[error("no connection within {0:?}")]
     Unreached(Duration),
-    /// The other end hung up.
+    /// The peer closed the connection without responding.
     #[error(
         "it closed the connection without an answer: is a chronik-agent there, and does it want a key \
          (--encrypt-key-file)?"
     )]
     Closed,
-    /// Another failure, in words that help.
+    /// Any other failure, with a human-readable description.
     #[error("{0}")]
     Failed(String),
 }
 
-/// Identifies a `join`, so that its outcome finds back.
+/// The id that matches an `Event::JoinEnded` to its `join` call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JoinId(pub(super) u64);
 
-/// Identifies a question about the keyrings, so that the answer finds back.
+/// The id that matches an `Event::KeysAnswered` to its keyring request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeysId(pub(super) u64);
 
-/// An event that the caller has to know beside the membership.
+/// An event for the caller to handle, other than a membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// This node's epoch has grown; save it before sending anything.
+    /// This node's epoch has increased. The caller must persist it before sending anything.
     SaveEpoch(Epoch),
-    /// A `join` has ended; each address with the reason if it failed.
+    /// A `join` has finished. Lists each address, with its error if the dial failed.
     JoinEnded(JoinId, Vec<(SocketAddr, Option<String>)>),
-    /// A message about the founding, from this node.
+    /// A bootstrap message has arrived from the given node.
     Founding(NodeId, Vec<u8>),
-    /// A member that has a key asks for this change of the keyring.
+    /// This node or an authenticated member requests this keyring change, which the caller should apply.
     ChangeKeys(KeyChange),
-    /// Answers of all members about their keyrings.
+    /// A keyring request has finished. Holds every member's response or error.
     KeysAnswered(KeysId, Vec<MemberKeys>),
-    /// The goodbye has been said often enough; the process may end.
+    /// The leave message has been disseminated, so the process may exit.
     Left,
-    /// Another process has signed a life with this node's key that this node's record did not know: the record was copied, or
-    /// went back in time. Set if that process runs.
+    /// Another process has signed a generation with this node's key that is unknown to this node's persistent state:
+    /// the state directory was copied or rolled back. Holds true if that process is known to be running.
     ForeignLife(bool),
     /// Another process uses this node's id. Of the two, the one that started later stops gossiping.
     DuplicateId {
-        /// Address at which it runs.
+        /// Address of the other process.
         addr: SocketAddr,
-        /// Set if this node is the one that has stopped.
+        /// True if this node is the one that has stopped.
         stopped: bool,
     },
     /// The process that used this node's id is gone.

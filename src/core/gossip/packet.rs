@@ -1,4 +1,4 @@
-//! One SWIM message, decoded once: header, updates about members, and the items beside them.
+//! Decoding and filtering of a SWIM message: header, membership updates and piggybacked items.
 
 use bytes::Buf as _;
 use foca::{Codec as _, Header, Member, Message};
@@ -9,44 +9,47 @@ use super::{
 };
 use crate::node::NodeId;
 
-/// A SWIM message as the engine would read it.
+/// A decoded SWIM message that borrows its original bytes.
 #[derive(Debug)]
 pub(super) struct Packet<'a> {
     pub(super) header: Header<Peer>,
-    /// Bytes of the header.
+    /// The encoded header.
     head: &'a [u8],
-    /// Bytes behind the header.
+    /// The bytes after the header.
     body: &'a [u8],
-    /// The updates up to the first that does not read.
+    /// The membership updates, up to the first malformed one.
     updates: Vec<Update<'a>>,
-    /// Bytes of the items behind the updates; `None` if an update does not read, for which the engine refuses all.
+    /// The encoded items after the updates, or `None` if an update is malformed, in which case the SWIM engine rejects
+    /// the message.
     items: Option<&'a [u8]>,
 }
 
-/// A member's state and its bytes.
+/// A membership update, in decoded and encoded form.
 #[derive(Debug)]
 struct Update<'a> {
     member: Member<Peer>,
     bytes: &'a [u8],
 }
 
-/// The part of a message that the engine is given.
+/// A filtered SWIM message, ready to be passed to the engine.
 #[derive(Debug)]
 pub(super) struct Sifted {
-    /// The message without what was taken out.
+    /// The encoded message without the updates that were filtered out.
     pub(super) bytes: Vec<u8>,
-    /// Members that the bytes may change.
+    /// Members whose state the message may change.
     pub(super) about: Vec<NodeId>,
-    /// States in the bytes.
+    /// The membership updates that were kept.
     pub(super) updates: Vec<Member<Peer>>,
-    /// True if an update was left out because its life is not proven.
+    /// True if an update was dropped because there is no signed proof of its generation.
     pub(super) has_unproven: bool,
 }
 
-/// Former lives whose probes are noticed: a node renews itself seldom, and is known by the last ones alone.
+/// Number of this node's previous generations for which pings are still recognised. Renewals are rare, so peers know
+/// only the latest few.
 const FORMER_LIVES: usize = 3;
 
-/// The node that probes a life which `me` led before it renewed itself: it has not heard of that, and would call the former one failed.
+/// Returns the sender if `payload` is a ping addressed to a recent previous generation of `me`. That sender missed the
+/// renewal and would declare the old generation failed.
 pub(super) fn prober_of_former_life(payload: &[u8], me: &Peer) -> Option<Peer> {
     let bumps = (0..me.bump()).rev().take(FORMER_LIVES);
     let mut messages = bumps.filter_map(|bump| restore(payload, &me.reborn(me.epoch(), bump)));
@@ -55,32 +58,33 @@ pub(super) fn prober_of_former_life(payload: &[u8], me: &Peer) -> Option<Peer> {
     matches!(header.message, Message::Ping(_)).then_some(header.src)
 }
 
-/// Fate of an update.
+/// The filter's decision for one membership update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// The engine is given it.
+    /// Pass the update to the SWIM engine.
     Keep,
-    /// It says no more than is known.
+    /// Drop the update, because it is redundant or not acceptable.
     Drop,
-    /// It calls an active member failed, and is weighed by the detector first.
+    /// The update declares an active member failed, so the failure detector evaluates it first.
     Verdict,
-    /// It is about a life of which its node has not said that it leads it.
+    /// Drop the update, because there is no signed proof of its generation yet.
     Unproven,
 }
 
 impl<'a> Packet<'a> {
-    /// Decodes a restored message; `None` for an empty one, which is for another life of this node.
+    /// Decodes the output of `restore`. Returns `None` for an empty message, which means that it was not addressed to
+    /// this node's current generation.
     ///
     /// # Errors
-    /// If the header does not read.
+    /// Fails if the header is malformed.
     pub(super) fn open(message: &'a [u8]) -> Result<Option<Self>, CodecError> {
         if message.is_empty() { Ok(None) } else { Self::decode(message).map(Some) }
     }
 
-    /// Decodes a whole message.
+    /// Decodes a complete SWIM message.
     ///
     /// # Errors
-    /// If the header does not read.
+    /// Fails if the header is malformed.
     pub(super) fn decode(message: &'a [u8]) -> Result<Self, CodecError> {
         let mut body = message;
         let header = SwimCodec.decode_header(&mut body)?;
@@ -100,8 +104,8 @@ impl<'a> Packet<'a> {
         Ok(Self { header, head, body, updates, items })
     }
 
-    /// Separates the updates by `fate`; the verdicts come beside the rest. If an update does not read, the engine is
-    /// given all, and refuses it.
+    /// Filters the updates with `fate`, and returns the filtered message and, separately, the failure declarations. A
+    /// message with a malformed update is returned unfiltered, for the SWIM engine to reject.
     pub(super) fn sift(&self, fate: impl Fn(&Member<Peer>) -> Fate) -> (Sifted, Vec<Member<Peer>>) {
         let fates: Vec<_> = self.updates.iter().map(|update| (update, fate(&update.member))).collect();
         let with = |wanted| fates.iter().filter(move |(_, fate)| *fate == wanted).map(|(update, _)| *update);
@@ -121,12 +125,12 @@ impl<'a> Packet<'a> {
         (Sifted { bytes, about, updates, has_unproven }, verdicts)
     }
 
-    /// The header alone, for a node that takes in no more members.
+    /// Returns the message reduced to its header, for use when the member table is full.
     pub(super) fn header_only(&self) -> Sifted {
         Sifted { bytes: self.head.to_vec(), about: vec![], updates: vec![], has_unproven: false }
     }
 
-    /// The items behind the updates.
+    /// Returns the piggybacked items that follow the updates.
     pub(super) fn items(&self) -> impl Iterator<Item = &'a [u8]> {
         let mut rest = self.items.unwrap_or_default();
         std::iter::from_fn(move || {

@@ -1,7 +1,7 @@
-//! Two halves of a cluster that meet again. Each holds the other for failed, and for the engine that is final: every
-//! node would have to renew itself, and be called failed on its own side while it does. So one half gives way: the
-//! smaller side's nodes start their engine afresh, as a new life that knows both halves, and the larger side notices no
-//! more than members that are back.
+//! Recovery from a network partition. When a partition heals, each side considers the other failed, and in the SWIM
+//! engine that state is final. Every node would have to start a new generation, and would be declared failed on its own
+//! side while doing so. Instead only the weaker side yields: its nodes restart their engines in a new generation that
+//! knows both sides, and the stronger side simply sees those members return.
 
 use std::{
     cmp::Reverse,
@@ -22,42 +22,44 @@ use super::{
 };
 use crate::{membership::MemberStatus, node::NodeId};
 
-/// Time for which a node that has given way does not pass on what its former side says of the other.
+/// Time after rejoining during which a node does not pass on its former side's claims about the other side of the
+/// partition.
 const SETTLES_WITHIN: Duration = Duration::from_secs(30);
-/// Number of nodes on the other side up to which everybody who gives way turns to the same one of them.
+/// Size of a partition's other side up to which all rejoining nodes contact the same node there. Above it, each picks
+/// one at random.
 const FEW: usize = 32;
-/// Upper bound on the recent contacts that count for a node's standing. Probes and gossip bring fewer; the seed of thousands has heard
-/// them all, and would count them for each of its answers.
+/// Maximum number of recent contacts counted towards a node's partition weight. Probes and gossip produce fewer, but a
+/// seed for thousands of nodes has heard from them all and would count them for every response.
 const MOST_HEARD: usize = 128;
 
-/// This node's side of a cluster that may be parted.
+/// State used to decide which side yields when a partition heals.
 #[derive(Debug, Default)]
 pub(super) struct Partition {
-    /// Members with a vote in the founded cluster; none if it is not known to have a quorum.
+    /// Voters of the bootstrapped cluster. Empty if the quorum is unknown.
     voters: Vec<NodeId>,
-    /// Number of voters that must be there.
+    /// Number of voters required for a quorum.
     required: usize,
-    /// Time at which this node last gave way to another half of the cluster.
+    /// Time at which this node last rejoined in a new generation.
     healed: Option<Instant>,
-    /// Set once this node has called others failed while it heard nobody.
+    /// True if this node has declared members failed while it was hearing from no peer.
     judged_alone: bool,
-    /// Number of times that this node has renewed itself because others took it for failed.
+    /// Number of times that this node has started a new generation because peers declared it failed.
     renewals: u64,
 }
 
-/// One node's belief about the present life of another.
+/// One node's view of another node's current generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Belief {
-    /// It has failed.
+    /// The current generation is marked failed.
     Down,
-    /// It is the next life of one that failed.
+    /// An earlier generation is marked failed.
     Reborn,
-    /// Neither.
+    /// Neither the current generation nor an earlier one is marked failed.
     Other,
 }
 
 impl Belief {
-    /// Belief about `peer` of a node that knows `known` of the same id.
+    /// Classifies `peer`, given the entry `known` that the observing node has for the same id.
     fn of(peer: &Peer, known: Option<&Member<Peer>>) -> Self {
         match known.filter(|member| member.state() == State::Down).map(Member::id) {
             Some(known) if known == peer => Self::Down,
@@ -67,17 +69,17 @@ impl Belief {
     }
 }
 
-/// Result of a meeting of two halves.
+/// The result of checking a peer's state for a healed partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Meeting {
-    /// The two are of one side.
+    /// Neither node considers the other failed.
     SameSide,
-    /// One of them gives way, and nothing else is to be taken from the other's state.
+    /// One node considers the other failed. One side must yield, and the peer's state is not merged further.
     Parted,
 }
 
-/// Weight of a side; the lighter one gives way. Of two that are equal the one with the smallest id stays. If two members
-/// alone call each other failed, all others are on both sides, and the smaller of the two ids decides.
+/// The weight of one side of a partition; the lighter side yields. On a tie, the side with the smallest node id wins.
+/// If just two members consider each other failed, all others are on both sides, and the smaller of those two ids wins.
 type Weight = (Standing, Reverse<NodeId>, Reverse<NodeId>);
 
 fn weight(standing: Standing, alive: impl Iterator<Item = NodeId>, sender: NodeId) -> Weight {
@@ -86,41 +88,43 @@ fn weight(standing: Standing, alive: impl Iterator<Item = NodeId>, sender: NodeI
 }
 
 impl Partition {
-    /// Takes note of the members that vote in the founded cluster, and of how many of them must be there.
+    /// Sets the voters of the bootstrapped cluster and the number that a quorum requires.
     pub(super) fn set_voters(&mut self, voters: Vec<NodeId>, required: usize) {
         (self.voters, self.required) = (voters, required);
     }
 
-    /// True if a node votes in the founded cluster.
+    /// Returns true if a node is a voter in the bootstrapped cluster.
     pub(super) fn is_voter(&self, id: &NodeId) -> bool {
         self.voters.contains(id)
     }
 
-    /// Takes note that this node has called a member failed.
+    /// Records that this node declared a member failed, and whether it was isolated at the time.
     pub(super) fn note_verdict(&mut self, judge: Judge) {
         self.judged_alone |= judge == Judge::CutOff;
     }
 
-    /// Takes note that this node begins a new life, with which its verdicts are forgotten.
+    /// Records that this node has started a new generation, which discards its failure declarations.
     pub(super) fn note_renewal(&mut self, now: Instant) {
         self.healed = Some(now);
         self.judged_alone = false;
         self.renewals += 1;
     }
 
-    /// Number of times that this node has renewed itself because others took it for failed.
+    /// Returns the number of times that this node has started a new generation because peers declared it failed.
     pub(super) fn renewals(&self) -> u64 {
         self.renewals
     }
 
-    /// True if this node has given way a moment ago, and its former side may still be wrong about the other.
+    /// Returns true if this node rejoined so recently that nodes on its former side may still consider the other side
+    /// failed.
     pub(super) fn is_settling(&self, now: Instant) -> bool {
         self.healed.is_some_and(|at| now.duration_since(at) < SETTLES_WITHIN)
     }
 
-    /// Standing of this node: the members of which it is sure. Suspects do not count, nor, for certain, members that it
-    /// has not heard for long: in the smaller side the verdicts fall one after the other, and until the last has fallen it
-    /// would seem as large as the other. A node that hears nobody at all is sure of itself alone.
+    /// Returns the strength of this node's side: whether it has a quorum, and how many members it has heard from within
+    /// `window`. Suspects do not count, and silent members do not count as certain, because failures are declared one
+    /// by one and the smaller side would otherwise look as large as the other. A fully isolated node counts only
+    /// itself.
     pub(super) fn standing(&self, me: &Peer, roster: &Roster, window: Duration, now: Instant) -> Standing {
         let is_recent = |heard: &Heard| {
             heard.at + window >= now && matches!(roster.state(&heard.life), Life::Alive { .. })
@@ -131,20 +135,20 @@ impl Partition {
         let certain = self.voters.iter().filter(|voter| is_heard(voter)).count();
         let perhaps = self.voters.iter().filter(|voter| is_alive(voter)).count();
         let majority = match (is_majority(certain), is_majority(perhaps)) {
-            // It was cut off when it judged, and knows nothing of the others.
+            // This node was isolated when it declared failures, so its view of the others is unreliable.
             _ if self.judged_alone => Majority::No,
             (true, _) => Majority::Certain,
             (false, true) => Majority::Perhaps,
             (false, false) => Majority::No,
         };
-        // Nor does it speak for those that it has heard of since: they are of the other side.
+        // Such a node also does not count the peers heard from since, because they belong to the other side.
         let others = roster.contacts().filter(|heard| heard.life.id != me.id && is_recent(heard));
         let heard = if self.judged_alone { 1 } else { 1 + others.take(MOST_HEARD).count() };
         Standing { majority, heard: u32::try_from(heard).unwrap_or(u32::MAX) }
     }
 
-    /// Resolves a healed partition: if this node or the sender of `theirs` holds the other for failed, the lighter side
-    /// renews itself.
+    /// Resolves a healed partition: if this node or the sender of `theirs` considers the other failed, the weaker side
+    /// starts a new generation.
     pub(super) fn meet(&self, theirs: &SharedState, facts: &Facts<'_>, out: &mut Vec<Action>) -> Meeting {
         let me = facts.me();
         let ours = Belief::of(&theirs.sender, facts.roster.member_state(&theirs.sender.id).as_ref());
@@ -160,10 +164,12 @@ impl Partition {
         let here = || standing().majority != Majority::No;
         let there = theirs.standing.majority != Majority::No;
         let yields = match (mine, ours) {
-            // Each was cut off from the other, though one has heard what is said of it and begun a new life since.
+            // Each node declared the other failed, although one may have since learnt this and started a new
+            // generation.
             (Belief::Down, Belief::Down | Belief::Reborn) | (Belief::Reborn, Belief::Down) => lighter(),
-            // A node that alone is called failed was cut off or paused, and its belief about the others is old; unless it
-            // has the majority, and the other was cut off and has been taken for a new member since.
+            // If only one node is considered failed, it was isolated or paused and its view is stale, so it yields. The
+            // exception is if only that node has a quorum: then the other node was the isolated one and has since been
+            // added as a new member.
             (Belief::Down, Belief::Other) => there || !here(),
             (Belief::Other, Belief::Down) => there && !here(),
             (Belief::Reborn, Belief::Reborn | Belief::Other)
@@ -175,7 +181,8 @@ impl Partition {
         if mine == Belief::Down || ours == Belief::Down { Meeting::Parted } else { Meeting::SameSide }
     }
 
-    /// Takes note that another node of this side has given way to `there`: so does this node, if it is parted from it.
+    /// Handles the rumour that a node has yielded to the side containing `there`. If this node also considers `there`
+    /// failed, schedules a state exchange with that side.
     pub(super) fn hear_healed(
         &self,
         there: &Peer,
@@ -192,8 +199,8 @@ impl Partition {
         out.push(Action::After(wait, Tick::Reach(chosen.addr())));
     }
 
-    /// Takes note of contact with a member. If this node has called others failed while it heard nobody, it was cut off:
-    /// the others may be there as well, and are learnt anew.
+    /// Handles contact with a member. If this node declared members failed while it was isolated, they may well be
+    /// alive, so it starts a new generation and relearns them.
     pub(super) fn note_contact(&self, with: &Peer, facts: &Facts<'_>, out: &mut Vec<Action>) {
         if self.judged_alone
             && facts.roster.state(with).is_active()
@@ -207,7 +214,8 @@ impl Partition {
     }
 }
 
-/// Begins a new life that knows both halves, and has this side's others do the same.
+/// Yields to the other side of a partition: starts a new generation that knows both sides, and prompts the rest of this
+/// side to do the same.
 fn give_way(me: &Peer, theirs: &SharedState, out: &mut Vec<Action>) {
     let Some(me) = me.renew() else { return };
     tracing::info!(with = %theirs.sender.addr(), "the others took this node for failed; it rejoins");
@@ -231,7 +239,7 @@ mod tests {
     };
     use crate::{gossip::action::Telling, node::Epoch};
 
-    /// Two members and a third that both know, which has the smallest id; all have a vote.
+    /// Returns two nodes that both know a third member, which has the smallest id. All three are voters.
     fn three(now: Instant) -> (Gossip, Gossip) {
         let (mut a, mut b) = acquainted(now);
         let least = NodeId::try_from(1_u128.to_be_bytes()).unwrap();
@@ -244,14 +252,15 @@ mod tests {
         (a, b)
     }
 
-    /// Has a node believe something, of which it tells nobody.
+    /// Applies a member state to a node without gossiping it.
     fn apply(node: &mut Gossip, belief: Member<Peer>, now: Instant) {
         node.parts.agenda.put_first([Action::Apply(vec![belief], Telling::Quiet)]);
         node.parts.pump(now);
         while node.poll_transmit().is_some() {}
     }
 
-    /// Has `a` dial `b`; both are members to each other afterwards. Returns how often each has renewed itself.
+    /// Makes `a` dial `b`, asserts that they end up as members of each other, and returns how often each started a new
+    /// generation.
     fn meet(mut a: Gossip, mut b: Gossip, now: Instant) -> (u16, u16) {
         a.parts.agenda.put_first([Action::exchange(b.me().addr())]);
         a.parts.pump(now);
@@ -260,7 +269,7 @@ mod tests {
         (a.me().bump(), b.me().bump())
     }
 
-    /// As a partition ended the verdict of each on the other fell, and none on the third.
+    /// Just as a partition ended, each node declared the other failed, but neither declared the third failed.
     #[test]
     fn two_that_alone_call_each_other_failed_come_together_again() {
         let now = start();
@@ -271,7 +280,8 @@ mod tests {
         assert_eq!(meet(a, b, now), (0, 1));
     }
 
-    /// It takes the third, which it has not heard of for long, for alive, and would seem to have the majority.
+    /// The isolated node still lists the long-silent third member as alive, so it would otherwise appear to have a
+    /// quorum.
     #[test]
     fn a_node_that_judged_while_it_heard_nobody_gives_way() {
         let now = start();

@@ -1,5 +1,5 @@
-//! The parts, and the one loop over them: it carries out actions and takes in what the engine produces. Nothing but
-//! this file and `course` calls two parts.
+//! The gossip components and the dispatch loop, which executes actions and processes the SWIM engine's output.
+//! Components do not call each other; only this file, `course` and `lives` coordinate them.
 
 mod sharing;
 
@@ -45,38 +45,38 @@ use crate::{
     wire::{Kind, MemberKeys},
 };
 
-/// Time within which announced metadata is asked for, so that its owner is not asked by everybody at once.
+/// Maximum random delay before fetching announced metadata, so that all members do not contact its owner at once.
 const ANNOUNCED_ASKED_WITHIN: Duration = Duration::from_secs(1);
-/// Reason for which nothing is asked.
+/// Error message for a request that is not sent because this node has stopped gossiping.
 const UNSENT: &str = "this agent is leaving, or has stopped over a duplicate node id";
 
-/// The parts of the machine. Each owns its state; here they meet.
+/// The components of the gossip state machine, each of which owns its state.
 pub(super) struct Parts {
     /// The SWIM engine.
     pub(super) engine: Engine,
-    /// Members, in which life and status.
+    /// The member table, with each member's generation and status.
     pub(super) roster: Roster,
-    /// Suspicions.
+    /// The failure detector, which tracks probes and suspicions.
     pub(super) detector: Detector,
-    /// This side of a cluster that may be parted.
+    /// State for recovering from network partitions.
     pub(super) partition: Partition,
-    /// Addresses worth dialling.
+    /// Seed addresses and join attempts.
     pub(super) joining: Joining,
-    /// Schedule of comparisons.
+    /// The anti-entropy sync schedule.
     pub(super) comparing: Comparing,
-    /// Packets and streams.
+    /// Packet encoding and outbound connections.
     pub(super) link: Link,
-    /// Questions about keyrings.
+    /// Pending keyring requests.
     pub(super) keyrings: Keyrings,
-    /// Timers and dice.
+    /// The timer queue and the RNG.
     pub(super) clock: Clock,
-    /// Positions in the network.
+    /// Vivaldi network coordinates.
     pub(super) coordinates: Coordinates,
-    /// This node's key, and other processes that have it.
+    /// This node's signing key and duplicate detection.
     pub(super) own: Own,
-    /// Latest epoch that is believed.
+    /// The limit on plausible epochs.
     pub(super) horizon: Horizon,
-    /// Actions to carry out; empty between two inputs.
+    /// Pending actions. Empty between inputs.
     pub(super) agenda: Agenda,
     pub(super) timing: Timing,
     pub(super) phase: Phase,
@@ -84,19 +84,19 @@ pub(super) struct Parts {
     pub(super) events: VecDeque<Event>,
 }
 
-/// Phase of this node's life.
+/// This node's lifecycle phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// It takes part.
+    /// The node is gossiping normally.
     Running,
-    /// It has said goodbye; nothing it hears may bring it back.
+    /// The node has announced that it is leaving, and no incoming message may make it rejoin.
     Leaving,
-    /// Another, older process uses the same node id. This one has stopped.
+    /// The node has stopped gossiping because an older process uses the same node id.
     Duplicate,
 }
 
 impl Parts {
-    /// Plans what a node does by itself for as long as it runs.
+    /// Schedules the recurring tasks: joining, partition healing and anti-entropy sync.
     pub(super) fn begin(&mut self, now: Instant) {
         self.clock.schedule(now, Tick::JoinRound);
         self.clock.schedule_after(now, Wait::Around(self.timing.heal_period), Tick::Heal);
@@ -104,8 +104,8 @@ impl Parts {
         self.clock.schedule_after(now, Wait::Around(first.after), Tick::Compare(first.chain));
     }
 
-    /// Carries out actions, and takes in what the engine produces, until nothing is left. Of the two the engine's products
-    /// come first, so that each action finds the view as the engine is; rumours come once the actions are done.
+    /// Runs the dispatch loop until no work is left. The SWIM engine's output is processed first, so that each action
+    /// sees an up-to-date member table. Then come actions, then received rumours, and finally deferred actions.
     pub(super) fn pump(&mut self, now: Instant) {
         loop {
             self.follow_engine(now);
@@ -120,7 +120,7 @@ impl Parts {
         }
     }
 
-    /// Fits what depends on the cluster's size and on how many rumours wait; says whether there is something to do.
+    /// Adapts to the current cluster size and rumour backlog. Returns true if that queued any actions.
     fn fit(&mut self) -> bool {
         self.engine.fit(&self.timing);
         let mut out = Vec::new();
@@ -130,7 +130,7 @@ impl Parts {
         any
     }
 
-    /// Takes in what the engine has produced, and brings the view up to date.
+    /// Drains the SWIM engine's output and updates the member table.
     fn follow_engine(&mut self, now: Instant) {
         let mut out = Vec::new();
         while let Some(output) = self.engine.poll_output() {
@@ -165,7 +165,7 @@ impl Parts {
             Output::Notice(OwnedNotification::Idle) => self.joining.plan_now(&facts!(self, now), out),
             Output::Notice(OwnedNotification::Rejoin(me)) => {
                 tracing::info!(bump = me.bump(), "others took this node for failed; it has renewed itself");
-                // It was cut off or paused when it last judged the others.
+                // This node was isolated or paused, so discard its failure declarations by restarting the engine.
                 self.agenda.put_after_rumours(Action::Renew { me, there: vec![] });
             }
             Output::Notice(OwnedNotification::MemberUp(peer) | OwnedNotification::Rename(_, peer)) => {
@@ -179,7 +179,7 @@ impl Parts {
         }
     }
 
-    /// Tells the other parts of changes in the view.
+    /// Propagates member table changes to the other components.
     pub(super) fn follow(&mut self, refreshed: &Refreshed, now: Instant) {
         for change in &refreshed.changes {
             let id = change.after.peer.id;
@@ -194,10 +194,11 @@ impl Parts {
         }
     }
 
-    /// Ends an input: sets the engine's gossip going if there is something to tell, and bounds what is kept of strangers.
+    /// Finishes processing an input: resumes the gossip timer if rumours are queued, and limits the data kept about
+    /// non-members.
     pub(super) fn settle(&mut self, now: Instant) {
         if let Some(timer) = self.engine.wake() {
-            // The first round comes soon: a rumour that waits at each node on its way is late by as much.
+            // Start the first round early, because the delay at each hop adds to a rumour's latency.
             self.clock.schedule_after(now, Wait::Within(self.timing.gossip_period / 4), Tick::Swim(timer));
         }
         self.roster.bound_hearsay();
@@ -273,7 +274,8 @@ impl Parts {
         self.agenda.put_first(out);
     }
 
-    /// Opens a stream, or ends the request of whoever waits for an answer if this node asks nothing any more.
+    /// Queues an outbound request. Skips a redundant state or digest request, and fails the request if this node has
+    /// stopped gossiping.
     fn ask(
         &mut self,
         to: SocketAddr,
@@ -303,7 +305,7 @@ impl Parts {
         }
     }
 
-    /// Opens the next stream whose turn has come.
+    /// Returns the next outbound connection to open, encoding its request now.
     pub(super) fn poll_dial(&mut self) -> Option<Dial> {
         let (waiting, content) = self.link.next_dial()?;
         let payload = match content {
@@ -319,7 +321,7 @@ impl Parts {
         Some(dial)
     }
 
-    /// Takes note that a dial is left out.
+    /// Counts a skipped dial as failed if it belongs to a join round.
     fn skip(&mut self, purpose: Purpose) {
         if purpose == Purpose::Round {
             self.joining.note_ended(DialEnd::Failed);
@@ -336,7 +338,7 @@ impl Parts {
         }
     }
 
-    /// Takes in a rumour that was heard for the first time.
+    /// Processes a newly received rumour, and gossips it further if appropriate.
     pub(super) fn take_rumour(&mut self, rumour: Rumour, now: Instant) {
         if !self.horizon.reaches(rumour.epoch(), now) {
             return self.link.count_refused();
@@ -383,7 +385,8 @@ impl Parts {
         self.agenda.put_first(out);
     }
 
-    /// Fate of one update in a message: those about this node are for the engine to answer.
+    /// Decides how to filter one membership update. Updates about this node's current epoch go to the SWIM engine,
+    /// which refutes them if needed.
     pub(super) fn fate(&self, update: &Member<Peer>, now: Instant) -> Fate {
         let (life, me) = (update.id(), self.engine.identity());
         if !self.horizon.reaches(life.epoch(), now) {
@@ -399,10 +402,10 @@ impl Parts {
         }
     }
 
-    /// True if a rumour is to be passed on, which it is as long as not too much waits. Metadata is passed on only if it is
-    /// news here: if thousands join at once most of it comes by stream, and each would pass on for half a minute what all
-    /// have. Accusers of one life are passed on as long as they are few; of all else as many as there may be members,
-    /// because a hostile one can invent goodbyes and accusations without end.
+    /// Returns true if a rumour should be gossiped further, which requires room in the queue. Metadata must also be new
+    /// to this node: in a mass join most of it arrives over TCP, and every node would spend half a minute gossiping
+    /// what all already have. Accusations are forwarded only until the suspect has enough accusers. Other rumours are
+    /// capped at the member limit, because a hostile member can forge unlimited leave messages and accusations.
     fn is_worth_passing_on(&self, rumour: &Rumour) -> bool {
         let backlog = self.engine.backlog();
         let is_news = |owner, stamp| self.wants_record(owner, stamp) && room_for_rumours(backlog) > 0;
@@ -420,7 +423,8 @@ impl Parts {
         self.roster.wants(self.engine.me().id, owner, stamp)
     }
 
-    /// Introduces a life of which others speak, and which its node has said that it leads; the probes will tell whether it does.
+    /// Returns the action that adds `peer` as a member, if its generation is new, proven by its signature, and has
+    /// neither left nor been removed. Probes then determine whether it is really alive.
     pub(super) fn meet(&self, peer: &Peer) -> Option<Action> {
         let known = self.roster.peer(&peer.id);
         let is_news = known.is_none_or(|known| peer.win_addr_conflict(&known));
@@ -437,7 +441,7 @@ impl Parts {
         }
     }
 
-    /// Remembers that a life said goodbye, and takes it out at once.
+    /// Records a leave message and immediately marks that member as down.
     fn note_left(&mut self, left: Goodbye) {
         self.roster.note_left(left);
         if self.roster.state(left.life()).is_active()
@@ -447,7 +451,7 @@ impl Parts {
         }
     }
 
-    /// Replaces this node's metadata and tells everybody.
+    /// Signs and stores new metadata for this node, and gossips it.
     pub(super) fn write_metadata(&mut self, metadata: Metadata) -> Result<(), MetadataTooLarge> {
         let me = self.engine.me();
         let version = self.roster.record(&me.id).map_or(1, |record| record.stamp().version + 1);
@@ -458,23 +462,23 @@ impl Parts {
         Ok(())
     }
 
-    /// Metadata of this node.
+    /// Returns this node's metadata.
     pub(super) fn own_metadata(&self) -> &Metadata {
         let record = self.roster.record(&self.engine.identity().id);
         record.expect("a node has its own metadata from the start").metadata()
     }
 
-    /// Everything this node knows.
+    /// Returns this node's full state, for a state exchange.
     pub(super) fn shared_state(&self) -> SharedState {
         sharing::whole(&self.partition, &facts!(self, self.clock.latest()))
     }
 
-    /// The entries of these nodes.
+    /// Returns a state that contains only the entries of the given nodes.
     pub(super) fn state_of(&self, ids: &BTreeSet<NodeId>) -> SharedState {
         sharing::part(ids, &self.partition, &facts!(self, self.clock.latest()))
     }
 
-    /// Reads a state, and the metadata in it that is newer than what this node has.
+    /// Decodes a peer's state, verifying only the metadata records and leave messages that are new to this node.
     pub(super) fn read_state(&self, state: EncodedState) -> Result<SharedState, FrameError> {
         let Self { own, roster, engine, .. } = self;
         let is_wanted = |record: &Claimed| {

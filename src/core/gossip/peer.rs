@@ -1,4 +1,4 @@
-//! A node as it travels on the wire, and how the engine tells two of them apart.
+//! Peer identity: a node's id, address and generation, with their wire encoding and ordering.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -6,34 +6,34 @@ use bytes::{Buf, BufMut};
 
 use crate::node::{Epoch, NodeId};
 
-/// One life of a node as the engine identifies it. Two are equal if id, epoch and bump are; the address needs no
-/// comparison, since a node that moves has been restarted. It takes 43 bytes without a gap, because each of 10,000 nodes
-/// holds 10,000 of them.
+/// One generation of a node, as the SWIM engine identifies it. Equality compares id, epoch and renewal count (`bump`),
+/// but not the address, because a node can only move by restarting. The struct is 43 bytes with no padding, because
+/// each of 10,000 nodes may hold 10,000 peers.
 #[derive(Clone, Copy)]
 pub struct Peer {
     /// Id of the node.
     pub id: NodeId,
-    /// Its life and its address.
+    /// The node's generation and gossip address.
     pub(super) place: Place,
 }
 
-/// A peer without its id, for tables that have the id as their key.
+/// A peer's generation and address without its id, for maps that are keyed by id.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Place {
-    /// Epoch and bump as they travel, so that a later life is the greater.
+    /// Epoch and renewal count in big-endian wire format, so that a later generation compares greater.
     order: [u8; EPOCH_BYTES + 2],
     ip: IpAddr,
     port: [u8; 2],
 }
 
 impl Place {
-    /// The peer of this id that lives here.
+    /// Combines this generation and address with a node id into a peer.
     pub(super) fn of(self, id: NodeId) -> Peer {
         Peer { id, place: self }
     }
 }
 
-/// Number of a life among all lives of one node; a later life has a greater one.
+/// A node's generation number: epoch and renewal count. A later generation compares greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LifeNumber {
     pub(super) epoch: Epoch,
@@ -41,40 +41,41 @@ pub(super) struct LifeNumber {
 }
 
 impl Peer {
-    /// A node that gossips at `addr`, in its start `epoch`, in which it has renewed itself `bump` times after it was taken
-    /// for failed. IP and port of the address travel, and 48 bits of the epoch; a later one is taken for [`Epoch::LAST`].
+    /// Creates a peer that gossips at `addr`. `epoch` identifies the node's current run, and `bump` counts how often it
+    /// has rejoined in that run after being declared failed. Only the IP, the port and 48 bits of the epoch are kept; a
+    /// larger epoch is clamped to [`Epoch::LAST`].
     pub fn new(id: NodeId, addr: SocketAddr, epoch: Epoch, bump: u16) -> Self {
         let order = epoch.min(Epoch::LAST).0 << 16 | u64::from(bump);
         Place { order: order.to_be_bytes(), ip: addr.ip(), port: addr.port().to_be_bytes() }.of(id)
     }
 
-    /// Address at which it gossips; unspecified for the destination of a message, where none is sent.
+    /// Returns the peer's gossip address. It is unspecified for a message's destination, which is encoded without one.
     pub fn addr(&self) -> SocketAddr {
         SocketAddr::new(self.place.ip, u16::from_be_bytes(self.place.port))
     }
 
-    /// Number of its start.
+    /// Returns the peer's epoch, which increases each time the node starts.
     pub fn epoch(&self) -> Epoch {
         Epoch(self.order() >> 16)
     }
 
-    /// Number of times that it has renewed itself in this start.
+    /// Returns how often the node has rejoined within this epoch after being declared failed.
     pub fn bump(&self) -> u16 {
         let [.., high, low] = self.place.order;
         u16::from_be_bytes([high, low])
     }
 
-    /// Number of this life among the node's.
+    /// Returns the peer's generation number.
     pub(super) fn life(&self) -> LifeNumber {
         LifeNumber { epoch: self.epoch(), bump: self.bump() }
     }
 
-    /// Number by which the lives of one node are ordered.
+    /// Returns the generation as an integer that orders the generations of one node.
     fn order(&self) -> u64 {
         u64::from_be_bytes(self.place.order)
     }
 
-    /// This node in another life.
+    /// Returns the same node and address with a different generation.
     pub(super) fn reborn(&self, epoch: Epoch, bump: u16) -> Self {
         Self::new(self.id, self.addr(), epoch, bump)
     }
@@ -95,7 +96,8 @@ impl PartialEq for Peer {
 impl Eq for Peer {}
 
 impl foca::Identity for Peer {
-    /// Not the socket address: a new node on a dead node's address is another member, and the dead one dies normally.
+    /// The node id, not the socket address: a new node at a dead node's address is a different member, and the dead one
+    /// is detected as usual.
     type Addr = NodeId;
 
     fn renew(&self) -> Option<Self> {
@@ -111,13 +113,13 @@ impl foca::Identity for Peer {
     }
 }
 
-/// Bytes that are no peer.
+/// An error decoding a peer identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// The bytes end too early.
+    /// The input is truncated.
     #[error("cut short")]
     Short,
-    /// A value that no agent writes.
+    /// A field has an invalid value.
     #[error("not a peer: {0}")]
     Invalid(&'static str),
 }
@@ -128,13 +130,13 @@ impl From<bytes::TryGetError> for PeerError {
     }
 }
 
-/// Epochs are milliseconds since 1970 in 48 bits, good until the year 10889.
+/// Encoded length of an epoch. Epochs are Unix milliseconds in 48 bits, which lasts until the year 10889.
 const EPOCH_BYTES: usize = 6;
 
-/// Bytes of an address where it is signed.
+/// Length in bytes of a socket address in signed content.
 pub(super) const SOCKET_LEN: usize = 18;
 
-/// Port and IP of an address; one of IPv4 in its mapped form.
+/// Encodes an address for signing: the port, then the IP as IPv6, with IPv4 in mapped form.
 pub(super) fn socket_bytes(addr: SocketAddr) -> [u8; SOCKET_LEN] {
     let ip = match addr.ip() {
         IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
@@ -146,13 +148,13 @@ pub(super) fn socket_bytes(addr: SocketAddr) -> [u8; SOCKET_LEN] {
     bytes
 }
 
-/// Writes id, epoch and bump: 24 bytes.
+/// Encodes a peer's id and generation, without its address, in 24 bytes.
 pub(super) fn put_life(peer: &Peer, out: &mut impl BufMut) {
     out.put_slice(peer.id.as_bytes());
     out.put_slice(&peer.place.order);
 }
 
-/// Reads what `put_life` wrote; the address stays unspecified.
+/// Decodes the output of `put_life`. The peer's address is left unspecified.
 pub(super) fn get_life(bytes: &mut impl Buf) -> Result<Peer, PeerError> {
     let mut id = [0; NodeId::LEN];
     bytes.try_copy_to_slice(&mut id)?;
@@ -162,7 +164,7 @@ pub(super) fn get_life(bytes: &mut impl Buf) -> Result<Peer, PeerError> {
     Ok(Place { order, ip: Ipv4Addr::UNSPECIFIED.into(), port: [0; 2] }.of(id))
 }
 
-/// Writes a whole peer: 31 bytes with an IPv4 address, 43 with an IPv6 one.
+/// Encodes a peer with its address: 31 bytes for IPv4, 43 for IPv6.
 pub(super) fn put_peer(peer: &Peer, out: &mut impl BufMut) {
     put_life(peer, out);
     match peer.place.ip {
@@ -178,10 +180,10 @@ pub(super) fn put_peer(peer: &Peer, out: &mut impl BufMut) {
     out.put_slice(&peer.place.port);
 }
 
-/// Longest form of `put_peer`.
+/// Maximum encoded length of a peer, reached with an IPv6 address.
 pub(super) const MAX_PEER_LEN: usize = 24 + 1 + 16 + 2;
 
-/// Reads what `put_peer` wrote.
+/// Decodes the output of `put_peer`, rejecting addresses that cannot be sent to.
 pub(super) fn get_peer(bytes: &mut impl Buf) -> Result<Peer, PeerError> {
     let Peer { id, place } = get_life(bytes)?;
     let ip: IpAddr = match bytes.try_get_u8()? {

@@ -1,4 +1,5 @@
-//! Records: what a node says of itself, signed by it alone and replaced as a whole, of which the newest wins; and its goodbye.
+//! Signed statements that a node makes about itself: metadata records and leave messages. A record is replaced as a
+//! whole, and the newest one wins.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -14,17 +15,17 @@ use crate::{
     signing::{Domain, NodeKey, Seal},
 };
 
-/// Age of a node's metadata: a later start beats an earlier one, and a later version within a start the earlier.
+/// The version of a node's metadata, ordered by epoch and then by a counter within that epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
-    /// Start in which it was written.
+    /// Epoch in which the metadata was written.
     pub(super) epoch: Epoch,
-    /// Number of the writing within that start, from 1.
+    /// Update counter within the epoch, starting at 1.
     pub(super) version: u32,
 }
 
-/// A node's account of one of its lives, as it is kept and passed on: the owner's bytes, what they mean, and the owner's signature
-/// under all of it. There is none that its owner has not signed, so that nobody invents a life of another.
+/// A node's signed metadata record: the original bytes, the decoded metadata and the owner's signature. Every record
+/// has a valid signature, so no node can forge another node's generation.
 #[derive(Debug, Clone)]
 pub struct Record {
     life: LifeProof,
@@ -33,20 +34,20 @@ pub struct Record {
     agent_version: Option<Arc<str>>,
 }
 
-/// The proof of a life, by its node: it says where the node gossips, and names the bytes of its metadata by their digest.
+/// A verified statement, signed by a node, of its epoch, its gossip address and the digest of its metadata.
 #[derive(Debug, Clone, Copy)]
 pub struct LifeProof(Claimed);
 
-/// A proof of a life that nobody has verified.
+/// A node's signed statement of its epoch, address and metadata digest, before verification.
 #[derive(Debug, Clone, Copy)]
 pub struct Claimed {
-    /// The node that has signed it, by what it says.
+    /// The node that supposedly signed the statement.
     pub owner: NodeId,
-    /// Address at which the node gossips in this life.
+    /// The node's gossip address in this epoch.
     pub addr: SocketAddr,
-    /// Age of the account.
+    /// Epoch and version of the metadata.
     pub stamp: Stamp,
-    /// Number of the process that wrote it.
+    /// Random instance id of the process that signed the statement.
     pub instance: u64,
     /// SHA-256 of the metadata.
     pub digest: [u8; DIGEST_LEN],
@@ -54,11 +55,11 @@ pub struct Claimed {
     pub seal: Seal,
 }
 
-/// Bytes of a digest.
+/// Length of a SHA-256 digest in bytes.
 pub(super) const DIGEST_LEN: usize = 32;
 
 impl Claimed {
-    /// The bytes that are signed: port and IP of the address, epoch, version, instance, digest.
+    /// Returns the signed bytes: port, IP, epoch, version, instance id and metadata digest.
     fn content(&self) -> Vec<u8> {
         let Stamp { epoch, version } = self.stamp;
         let numbers = [&epoch.0.to_be_bytes()[..], &version.to_be_bytes(), &self.instance.to_be_bytes()];
@@ -67,10 +68,10 @@ impl Claimed {
 }
 
 impl LifeProof {
-    /// Verifies a proof.
+    /// Verifies the signature of a node's statement about itself.
     ///
     /// # Errors
-    /// If its owner has not signed it.
+    /// Fails if the statement is not signed by its owner.
     pub fn verify(cluster: &ClusterName, claimed: Claimed) -> Result<Self, MetadataError> {
         let signer = claimed.seal.signer(Domain::Life, cluster, &claimed.content());
         if signer == Ok(claimed.owner) {
@@ -80,47 +81,47 @@ impl LifeProof {
         }
     }
 
-    /// The node that leads it.
+    /// Returns the node that signed the proof.
     pub fn owner(&self) -> NodeId {
         self.0.owner
     }
 
-    /// Age of the account.
+    /// Returns the epoch and version of the metadata.
     pub fn stamp(&self) -> Stamp {
         self.0.stamp
     }
 
-    /// The proof as it travels.
+    /// Returns the proof's raw fields, for encoding.
     pub fn claimed(&self) -> Claimed {
         self.0
     }
 
-    /// The life itself, in its first bump.
+    /// Returns the peer identity that this proof covers, with a renewal count of zero.
     pub(super) fn peer(&self) -> Peer {
         Peer::new(self.0.owner, self.0.addr, self.0.stamp.epoch, 0)
     }
 
-    /// True if it proves that its owner leads this life.
+    /// Returns true if this proof matches the peer's id, epoch and address.
     pub(super) fn proves(&self, life: &Peer) -> bool {
         self.0.owner == life.id && self.0.stamp.epoch == life.epoch() && self.0.addr == life.addr()
     }
 }
 
 impl Record {
-    /// A record read from the wire.
+    /// Verifies and decodes a received metadata record.
     ///
     /// # Errors
-    /// If its owner has not signed it, or its bytes are no metadata.
+    /// Fails if the record is not signed by its owner or the metadata is invalid.
     pub fn read(cluster: &ClusterName, claimed: Claimed, bytes: &[u8]) -> Result<Arc<Self>, MetadataError> {
         let life = LifeProof::verify(cluster, Claimed { digest: Sha256::digest(bytes).into(), ..claimed })?;
         let (metadata, agent_version) = decode_with_version(bytes)?;
         Ok(Self { life, bytes: bytes.to_vec(), metadata: metadata.into(), agent_version }.into())
     }
 
-    /// The record of a node's own life.
+    /// Encodes and signs a node's own metadata record.
     ///
     /// # Errors
-    /// If the metadata is too large to travel.
+    /// Fails if the encoded metadata exceeds the size limit.
     pub fn write(
         key: &NodeKey,
         cluster: &ClusterName,
@@ -128,7 +129,7 @@ impl Record {
         metadata: Metadata,
     ) -> Result<Arc<Self>, MetadataTooLarge> {
         let encode = |version| encode_with_version(&metadata, version).map(|bytes| (bytes, version));
-        // The version is left out if the tags need all the room.
+        // Omit the agent version if the metadata would otherwise exceed the size limit.
         let (bytes, version) = encode(Some(env!("CARGO_PKG_VERSION"))).or_else(|_| encode(None))?;
         let (digest, seal) = (Sha256::digest(&bytes).into(), Seal::from_bytes(&[0; Seal::LEN]));
         let unsigned = Claimed { owner: key.id(), addr, stamp, instance, digest, seal };
@@ -137,22 +138,22 @@ impl Record {
         Ok(Self { life, bytes, metadata: metadata.into(), agent_version: version.map(Arc::from) }.into())
     }
 
-    /// The life that it proves.
+    /// Returns the signed proof of the owner's epoch and address.
     pub fn life(&self) -> &LifeProof {
         &self.life
     }
 
-    /// The node whose account it is.
+    /// Returns the node that the record describes.
     pub fn owner(&self) -> NodeId {
         self.life.owner()
     }
 
-    /// Its age.
+    /// Returns the record's epoch and version.
     pub fn stamp(&self) -> Stamp {
         self.life.stamp()
     }
 
-    /// The owner's account of itself.
+    /// Returns the decoded metadata.
     pub fn metadata(&self) -> &Arc<Metadata> {
         &self.metadata
     }
@@ -162,17 +163,17 @@ impl Record {
         self.agent_version.as_ref()
     }
 
-    /// The metadata as its owner wrote it.
+    /// Returns the encoded metadata exactly as its owner signed it.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-/// Reader of records: [`Record::read`], or in a simulation of thousands of nodes in one process one that keeps equal records
-/// once.
+/// A function that verifies and decodes a metadata record. Normally [`Record::read`]; a simulation of thousands of
+/// nodes in one process substitutes one that shares identical records.
 pub type ReadRecord = fn(&ClusterName, Claimed, &[u8]) -> Result<Arc<Record>, MetadataError>;
 
-/// A reader of the records of one cluster.
+/// A verifier for the signed records and leave messages of one cluster.
 #[derive(Debug, Clone)]
 pub(super) struct Reader {
     cluster: ClusterName,
@@ -184,30 +185,30 @@ impl Reader {
         Self { cluster, read }
     }
 
-    /// Reads a record.
+    /// Verifies and decodes a metadata record.
     ///
     /// # Errors
-    /// As of [`Record::read`].
+    /// Fails in the same cases as [`Record::read`].
     pub(super) fn read(&self, claimed: Claimed, bytes: &[u8]) -> Result<Arc<Record>, MetadataError> {
         (self.read)(&self.cluster, claimed, bytes)
     }
 
-    /// Reads the proof of a life without the metadata in it.
+    /// Verifies the proof of a generation without its metadata.
     ///
     /// # Errors
-    /// As of [`LifeProof::verify`].
+    /// Fails in the same cases as [`LifeProof::verify`].
     pub(super) fn life(&self, claimed: Claimed) -> Result<LifeProof, MetadataError> {
         LifeProof::verify(&self.cluster, claimed)
     }
 
-    /// The life whose goodbye this is, if it has said so.
+    /// Verifies a leave message. Returns `None` unless the leaving node signed it.
     pub(super) fn goodbye(&self, life: Peer, seal: Seal) -> Option<Goodbye> {
         let signer = seal.signer(Domain::Goodbye, &self.cluster, &goodbye_content(&life));
         (signer == Ok(life.id)).then_some(Goodbye { life, seal })
     }
 }
 
-/// The goodbye of a life, by itself.
+/// A leave message for one generation of a node, signed by that node.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Goodbye {
     life: Peer,
@@ -215,17 +216,17 @@ pub(super) struct Goodbye {
 }
 
 impl Goodbye {
-    /// The goodbye of one's own life.
+    /// Signs a leave message for a generation of the node that owns `key`.
     pub(super) fn say(key: &NodeKey, cluster: &ClusterName, life: Peer) -> Self {
         Self { life, seal: key.seal(Domain::Goodbye, cluster, &goodbye_content(&life)) }
     }
 
-    /// The life that has ended.
+    /// Returns the generation that has left.
     pub(super) fn life(&self) -> &Peer {
         &self.life
     }
 
-    /// The signature under it.
+    /// Returns the leaving node's signature.
     pub(super) fn seal(&self) -> Seal {
         self.seal
     }

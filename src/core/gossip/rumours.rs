@@ -1,5 +1,5 @@
-//! Rumours: metadata, goodbyes and accusations, which travel beside the engine's own updates and are passed on by every
-//! node that hears them for the first time; and the items for one node alone, which travel in the same place.
+//! Items piggybacked on SWIM messages. Rumours (metadata, leave messages and accusations) are forwarded by each node
+//! that receives them for the first time. Point-to-point items use the same encoding but are not forwarded.
 
 use std::{
     collections::BTreeMap,
@@ -20,49 +20,50 @@ use crate::{
     signing::Seal,
 };
 
-/// One rumour, or an item for this node alone.
+/// An item piggybacked on a SWIM message: a rumour or a point-to-point item.
 #[derive(Debug, Clone)]
 pub(super) enum Rumour {
-    /// Metadata of a node, and the node: whoever hears of it has heard of a member.
+    /// A node's signed metadata record, which also introduces that node as a member.
     Metadata(Peer, Arc<Record>),
-    /// Newer metadata of a node than fits a rumour; it is to be asked for. Its life is proven all the same.
+    /// A notice of new metadata that is too large to gossip and must be fetched over TCP. It still proves the node's
+    /// generation.
     Announced(Peer, Box<LifeProof>),
-    /// Goodbye of a life of a node, by itself.
+    /// A signed leave message.
     Left(Box<Goodbye>),
-    /// One node's word against another.
+    /// A report that one node suspects another.
     Accused(Accusation),
-    /// One half of a parted cluster gives way to the other.
+    /// A notice that one side of a healed partition is yielding to the other and rejoining.
     Healed {
-        /// A node that has given way.
+        /// The node that has rejoined.
         who: Peer,
-        /// A node of the other half.
+        /// A node on the other side of the partition.
         there: Peer,
     },
-    /// Request to look at a member. For this node alone.
+    /// A request to probe a member in order to confirm a suspicion. Not forwarded.
     Check {
-        /// The node that asks.
+        /// The requesting node.
         asker: Peer,
-        /// The member that it suspects.
+        /// The suspected member.
         accused: Peer,
-        /// Incarnation at which it suspects it.
+        /// Incarnation at which the member is suspected.
         incarnation: u16,
     },
-    /// A helper had no answer to the probe of this number either. For this node alone.
+    /// A relay's report that the indirect probe with this sequence number got no ack. Not forwarded.
     Nack(u8),
-    /// Position of a peer in the network. For this node alone.
+    /// The sender's network coordinate. Not forwarded.
     Coordinate(Peer, Coordinate),
 }
 
-/// Evidence against a member.
+/// The evidence that a member has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Evidence {
-    /// It did not answer, or others say so.
+    /// The member did not respond, or other nodes report that it did not.
     Silent,
-    /// Its host answers that no process listens there.
+    /// The member's host refused the connection, so no process is listening.
     Refused,
 }
 
-/// One node's word against another.
+/// A report that the node `from` suspects the member `accused`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Accusation {
     pub(super) from: NodeId,
@@ -81,7 +82,7 @@ const HEALED: u8 = 7;
 const COORDINATE: u8 = 8;
 
 impl Rumour {
-    /// The latest epoch in it.
+    /// Returns the highest epoch that the rumour mentions.
     pub(super) fn epoch(&self) -> Epoch {
         match self {
             Self::Metadata(owner, record) => owner.epoch().max(record.stamp().epoch),
@@ -95,7 +96,7 @@ impl Rumour {
         }
     }
 
-    /// Writes it. Metadata that is too large for a rumour is announced only.
+    /// Encodes the rumour. Metadata that is too large to gossip is encoded as an announcement with only its digest.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = vec![self.kind()];
         match self {
@@ -149,7 +150,7 @@ impl Rumour {
     }
 }
 
-/// Writes all of a proof but the digest.
+/// Encodes a generation proof without its metadata digest.
 fn put_claimed(owner: &Peer, claimed: &Claimed, out: &mut Vec<u8>) {
     put_peer(&owner.reborn(claimed.stamp.epoch, owner.bump()), out);
     out.put_u32(claimed.stamp.version);
@@ -157,7 +158,7 @@ fn put_claimed(owner: &Peer, claimed: &Claimed, out: &mut Vec<u8>) {
     out.put_slice(&claimed.seal.to_bytes());
 }
 
-/// Reads what `put_claimed` wrote; the digest is nil.
+/// Decodes the output of `put_claimed`, leaving the digest zeroed.
 fn get_claimed(bytes: &mut &[u8]) -> Result<(Peer, Claimed), PeerError> {
     let (owner, stamp) = get_stamp(bytes)?;
     let (instance, seal) = (bytes.try_get_u64()?, get_seal(bytes)?);
@@ -178,13 +179,13 @@ fn read_accusation(mut bytes: &[u8]) -> Result<Accusation, RumourError> {
     Ok(Accusation { from, accused, incarnation, evidence })
 }
 
-/// Reads the owner of metadata and the stamp of its writing.
+/// Decodes the owner and version of a metadata record.
 fn get_stamp(bytes: &mut &[u8]) -> Result<(Peer, Stamp), PeerError> {
     let owner = get_peer(bytes)?;
     Ok((owner, Stamp { epoch: owner.epoch(), version: bytes.try_get_u32()? }))
 }
 
-/// Reads one rumour of this sender.
+/// Decodes one item received from `sender`, verifying its signature if it has one.
 pub(super) fn read(mut bytes: &[u8], sender: &Peer, reader: &Reader) -> Result<Rumour, RumourError> {
     match bytes.try_get_u8().map_err(PeerError::from)? {
         METADATA => {
@@ -221,13 +222,13 @@ pub(super) fn read(mut bytes: &[u8], sender: &Peer, reader: &Reader) -> Result<R
     }
 }
 
-/// The life that a rumour proves, and its stamp, by what the rumour says.
+/// Returns the unverified owner and version in a metadata rumour or announcement, or `None` for any other item.
 pub(super) fn proof_in(mut bytes: &[u8]) -> Option<(Peer, Stamp)> {
     let is_proof = matches!(bytes.try_get_u8().ok()?, METADATA | ANNOUNCED);
     get_stamp(&mut bytes).ok().filter(|_| is_proof)
 }
 
-/// Reads the topic of a rumour, without what it says; `None` if it is for this node alone.
+/// Decodes only a rumour's subject and version, for deduplication. Returns `None` for a point-to-point item.
 fn read_topic(mut bytes: &[u8]) -> Result<Option<Topic>, RumourError> {
     let topic = |id, subject, stamp| Ok(Some(Topic { about: (id, subject), stamp }));
     match bytes.try_get_u8().map_err(PeerError::from)? {
@@ -261,34 +262,34 @@ fn get_seal(bytes: &mut &[u8]) -> Result<Seal, PeerError> {
     Ok(Seal::from_bytes(&seal))
 }
 
-/// Reason for which a rumour is not believed.
+/// The reason why a rumour was rejected.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RumourError {
-    /// Cut short or without an owner.
+    /// The rumour is truncated or has an invalid peer identity.
     #[error(transparent)]
     Peer(#[from] PeerError),
-    /// Its metadata does not read.
+    /// The metadata is malformed or has an invalid signature.
     #[error(transparent)]
     Metadata(#[from] super::metadata::MetadataError),
-    /// The life that it says has left has not said so.
+    /// The leave message is not signed by the leaving node.
     #[error("a goodbye that its node has not signed")]
     Forged,
-    /// Its coordinate is nowhere in the network.
+    /// The network coordinate is out of range.
     #[error(transparent)]
     Coordinate(#[from] ImpossibleCoordinate),
-    /// Its kind is that of a later version, or of none.
+    /// The type tag is unknown, possibly because it comes from a later version.
     #[error("unknown kind of rumour {0}")]
     Kind(u8),
 }
 
-/// Subject of a rumour and its age; a newer rumour drives an older one about the same subject out of the queue.
+/// A rumour's subject and version. A newer rumour replaces a queued one with the same subject.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Topic {
     about: (NodeId, Subject),
     stamp: Stamp,
 }
 
-/// Subject within all that can be said of a node.
+/// The kind of statement that a rumour makes about a node. Accusations are tracked per accuser.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
     Metadata,
@@ -303,26 +304,28 @@ impl foca::Invalidates for Topic {
     }
 }
 
-/// Upper bound on topics remembered; beyond it the memory starts afresh, which costs one more round of old rumours.
+/// Maximum number of topics remembered for deduplication. At the limit the cache is cleared, which costs one extra
+/// round of old rumours.
 const MAX_TOPICS: usize = 65_536;
 
-/// Handler of the engine for rumours: picks the new ones and hands them to the machine, which decides what is passed on.
+/// The SWIM engine's broadcast handler. It filters out duplicate rumours and queues new ones for the state machine,
+/// which decides what to forward.
 #[derive(Debug)]
 pub(super) struct Rumours {
-    /// Newest stamp of each node's metadata, kept apart because each member has some.
+    /// Newest metadata version seen for each node. Stored separately because every member has one.
     newest_metadata: BTreeMap<NodeId, Stamp>,
-    /// Newest stamp of each other topic.
+    /// Newest version seen for every other topic.
     newest: BTreeMap<(NodeId, Subject), Stamp>,
     heard: mpsc::SyncSender<Rumour>,
     reader: Reader,
 }
 
-/// Room for rumours that wait for the machine, which drains them after each datagram; a datagram holds four dozen
-/// goodbyes, the shortest rumour that is passed on. The queue takes its room at once, 104 bytes for each.
+/// Capacity of the queue of received rumours, which is drained after each datagram. A datagram holds at most four dozen
+/// leave messages, the shortest forwarded rumour. The queue is preallocated, at 104 bytes per slot.
 const MAX_PENDING: usize = 64;
 
 impl Rumours {
-    /// The handler, and the end of the queue at which new rumours come out.
+    /// Creates the handler and the receiver that yields new rumours.
     pub(super) fn new(reader: Reader) -> (Self, mpsc::Receiver<Rumour>) {
         let (heard, pending) = mpsc::sync_channel(MAX_PENDING);
         (Self { heard, reader, newest_metadata: BTreeMap::new(), newest: BTreeMap::new() }, pending)
@@ -359,16 +362,16 @@ impl foca::BroadcastHandler<Peer> for Rumours {
         }
         let topic = read_topic(bytes)?;
         let Some(sender) = sender else {
-            // A rumour of this node itself may be told again: a refresh repeats the same version.
+            // Locally queued rumours are not deduplicated, because a refresh repeats the same version.
             topic.iter().for_each(|topic| self.remember(topic.about, topic.stamp));
             return Ok(topic);
         };
-        // Most rumours were told before, and reading them would be most of the work.
+        // Check for duplicates first: most rumours are repeats, and decoding them would dominate the cost.
         let repeats = |topic: &Topic| self.newest(topic.about).is_some_and(|newest| *newest >= topic.stamp);
         if topic.as_ref().is_some_and(repeats) {
             return Ok(None);
         }
-        // A full queue loses it, as the network may.
+        // If the queue is full, drop the rumour, as the network might have done.
         let is_heard = self.heard.try_send(read(bytes, sender, &self.reader)?).is_ok();
         topic.iter().filter(|_| is_heard).for_each(|topic| self.remember(topic.about, topic.stamp));
         Ok(None)

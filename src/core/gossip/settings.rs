@@ -1,4 +1,4 @@
-//! Settings of the machine, and the construction of its parts from them.
+//! Startup settings of the gossip state machine, and construction of its components.
 
 use std::{collections::VecDeque, net::SocketAddr, time::Instant};
 
@@ -30,35 +30,36 @@ use crate::{
     wire::{Encryption, Wire},
 };
 
-/// Everything the machine needs to know before it starts.
+/// The settings required to start the gossip state machine.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Cluster; agents of others are never listened to.
+    /// The cluster name. Packets from other clusters are rejected.
     pub cluster: ClusterName,
-    /// Speed of the protocol.
+    /// The protocol's intervals and timeouts.
     pub timing: Timing,
-    /// Key of this node, from which its id is derived.
+    /// This node's signing key, from which its id is derived.
     pub key: NodeKey,
-    /// Address at which it gossips.
+    /// The gossip address that this node advertises.
     pub addr: SocketAddr,
-    /// Number of its start, persisted already.
+    /// The epoch of this run, which must already be persisted.
     pub epoch: Epoch,
-    /// The latest start before this one that this node's record knew; a later one was another process's, or the record went back.
+    /// The previous run's epoch, from persistent state. Seeing a later one means that another process used this node's
+    /// key, or that the state was rolled back.
     pub former: Option<Epoch>,
     /// Metadata of this node.
     pub metadata: Metadata,
-    /// Members of the last run, to try beside the seeds.
+    /// Member addresses from the previous run, dialled in addition to the seeds.
     pub cached: Vec<SocketAddr>,
-    /// Encryption of packets; `None` for none.
+    /// Packet encryption settings, or `None` to disable encryption.
     pub encryption: Option<Encryption>,
-    /// Reader of others' metadata: [`Record::read`](super::Record::read).
+    /// The function that verifies and decodes other nodes' metadata, normally [`Record::read`](super::Record::read).
     pub read_record: ReadRecord,
-    /// Seed of the generator: the same seed and the same input give the same output.
+    /// The RNG seed. The same seed and the same input give the same output.
     pub seed: u64,
 }
 
 impl Settings {
-    /// Builds the parts, and returns them with the metadata that they have yet to publish.
+    /// Builds the components, and returns them with this node's metadata, which has not been published yet.
     pub(super) fn assemble(self, now: Instant) -> (Box<Parts>, Metadata) {
         let me = Peer::new(self.key.id(), self.addr, self.epoch, 0);
         let Self { cluster, timing, key, former, metadata, cached, encryption, read_record, seed, .. } = self;

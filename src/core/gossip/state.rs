@@ -1,5 +1,5 @@
-//! Requests and replies of streams, among them the whole state, which is exchanged at a join, when two sides of a
-//! partition meet again, and in part when a comparison shows a difference.
+//! Requests and replies sent over TCP, including the membership state. The full state is exchanged on joining and when
+//! a partition heals; part of it is exchanged when an anti-entropy sync finds a difference.
 
 mod records;
 
@@ -23,70 +23,71 @@ use crate::{
     signing::Seal,
 };
 
-/// Request of a stream. Fields and variants are numbered, unknown fields skipped: add freely, reuse none.
+/// A request sent over TCP. Fields and variants are numbered, and unknown fields are skipped. New numbers may be added,
+/// but never reused.
 #[derive(Debug, Encode, Decode)]
 pub(super) enum Request {
-    /// Everything the sender knows, in exchange for everything the other knows.
+    /// A push/pull exchange: the sender's full state, to be answered with the receiver's.
     #[n(0)]
     Exchange(#[n(0)] EncodedState),
-    /// Digest of the sender's state; if it differs, the other answers with the hashes of its entries.
+    /// The digest of the sender's state. If the receiver's digest differs, it replies with the hashes of its entries.
     #[n(1)]
     Compare(#[n(0)] u64),
-    /// Message about the founding, signed by its sender for the receiver; its answer is a message of its own.
+    /// A bootstrap message, signed by the sender for this receiver. Any answer is sent as a separate request.
     #[n(2)]
     Founding(#[n(0)] Seal, #[n(1)] ByteVec),
-    /// SWIM message as in a datagram: a ping that datagrams may have lost.
+    /// A SWIM message sent over TCP, as a fallback for a ping that UDP may have lost.
     #[n(3)]
     Swim(#[n(0)] ByteVec),
-    /// Entries that the other lacks, in exchange for those with these hashes, which the sender lacks.
+    /// The entries that the receiver lacks, and the hashes of the entries that the sender wants in return.
     #[n(4)]
     Trade(#[n(0)] EncodedState, #[n(1)] ByteVec),
-    /// Question about the keyring, and a change of it.
+    /// A request to list or change the receiver's gossip encryption keys.
     #[n(5)]
     Keys(#[n(0)] KeyRequest),
-    /// Question whether the key of the sender's node is there, too.
+    /// A challenge to prove that the receiver holds the same node key as the sender.
     #[n(6)]
     Challenge(#[n(0)] Challenge),
 }
 
-/// Reason given for a reply that tells nothing.
+/// The error message for a `Reply::Silent` response.
 pub(super) const SILENT: &str = "the agent there is leaving, or has stopped over a duplicate node id";
 
 /// Reply to a request. Number 8 is defined in `protocol`.
 #[derive(Debug, Encode, Decode)]
 pub(super) enum Reply {
-    /// Everything it knows, or the entries asked for.
+    /// The responder's state: either all of it or the requested entries.
     #[n(0)]
     State(#[n(0)] EncodedState),
     /// The digests are equal.
     #[n(1)]
     Same,
-    /// The agent is leaving, or has stopped over a duplicate node id, and tells nobody anything.
+    /// The responder is leaving, or has stopped because of a duplicate node id, and declines the request.
     #[n(2)]
     Silent,
-    /// The message has arrived.
+    /// An acknowledgement that a bootstrap message has arrived.
     #[n(3)]
     Taken,
-    /// Answers of the engine, sealed as datagrams.
+    /// The SWIM engine's responses, encoded as datagrams.
     #[n(4)]
     Swim(#[n(0)] Enclosed),
-    /// Hashes of its entries, since the digests differ.
+    /// The digests differ. Holds the hashes of the responder's entries.
     #[n(5)]
     Differ(#[n(0)] ByteVec),
-    /// State of its keyring.
+    /// The state of the responder's keyring.
     #[n(6)]
     Keys(#[n(0)] KeyReply),
-    /// Life of the node there, signed with its key.
+    /// The signed response to a challenge.
     #[n(7)]
     Proof(#[n(0)] Proof),
 }
 
-/// Datagrams in an answer. A few are all that one message brings about; a list of many empty ones would take a multiple of its
-/// length in memory.
+/// Datagrams embedded in a reply. Decoding limits their number: one message causes only a few, and a long list of empty
+/// ones would take many times its encoded size in memory.
 #[derive(Debug, Default)]
 pub(super) struct Enclosed(pub(super) Vec<ByteVec>);
 
-/// Upper bound on datagrams in an answer.
+/// Maximum number of datagrams embedded in a reply.
 const MAX_ENCLOSED: usize = 64;
 
 impl<C> Encode<C> for Enclosed {
@@ -105,7 +106,8 @@ impl<'b, C> Decode<'b, C> for Enclosed {
     }
 }
 
-/// Reads a list of no more than `most` items: each may take more memory than its bytes, and all are looked at in one turn.
+/// Decodes a list, and fails if it has more than `most` items. The limit bounds memory, because items may expand when
+/// decoded, and the time spent in one event-loop iteration.
 fn read_list<'b, C, T: Decode<'b, C>>(
     d: &mut minicbor::Decoder<'b>,
     context: &mut C,
@@ -122,22 +124,24 @@ fn read_list<'b, C, T: Decode<'b, C>>(
     Ok(items)
 }
 
-/// Upper bound on members, this node included; a hostile member may not make a node hold more.
+/// Maximum number of members, including this node. It bounds the memory that a hostile member can make a node use.
 pub(super) const MAX_MEMBERS: usize = 16_384;
-/// Upper bounds on what one state tells: no agent knows more members, nor more goodbyes and accounts than there are members
-/// and strangers twice over.
+/// Limits on a received state: the number of members, and the combined number of leave messages and metadata records.
+/// The latter allows for every member plus twice as many non-members.
 const MAX_TOLD: usize = MAX_MEMBERS;
 const MAX_HEARSAY_TOLD: usize = 3 * MAX_MEMBERS;
-/// Upper bound on signatures that are looked at for one frame, goodbyes of them half at most: 50 µs each, a third of the 20 ms that
-/// a turn of this node may take. The rest of a larger state comes by the comparisons that follow.
+/// Maximum number of signatures verified per frame, at most half of them for leave messages. At 50 µs each, that is a
+/// third of the 20 ms allowed for one event-loop iteration. Later syncs deliver the rest of a larger state.
 pub(super) const MAX_VERIFIED: usize = 128;
-/// Number of entries that are asked for, offered or told at once: most come with one signature, and a few with that of a goodbye, too.
+/// Maximum number of entries requested or sent in one batch. It is below the signature limit because most entries have
+/// one signature, but a few also have a signed leave message.
 pub(super) const MAX_TOLD_AT_ONCE: usize = 4 * MAX_VERIFIED / 5;
-/// Bytes of a state that take as long to read as one signature. Of the longest frame there is time for a quarter of them all.
+/// Number of state bytes that take as long to decode as one signature takes to verify. The largest frame leaves time
+/// for a quarter of the signature limit.
 const BYTES_A_SIGNATURE: usize = 40 << 10;
 
-/// Everything a node knows, as bytes in the layouts of the datagrams: members and lives one after the other in one string
-/// each, so that a frame cannot decode to many times its size.
+/// The wire format of a node's state. Members and leave messages are each packed into one byte string in their datagram
+/// layout, so that a frame cannot expand to many times its size when decoded.
 #[derive(Debug, Encode, Decode)]
 #[cbor(map)]
 pub(super) struct EncodedState {
@@ -151,61 +155,61 @@ pub(super) struct EncodedState {
     records: Records,
     #[n(4)]
     standing: Option<Standing>,
-    /// Seconds for which each of `members` that is down has been so, four bytes each.
+    /// For each entry of `members` that is down, the number of seconds that it has been down, in four bytes.
     #[n(5)]
     away: Option<ByteVec>,
-    /// Set if the sender knows more records.
+    /// True if the sender has more metadata records than it included.
     #[n(6)]
     is_partial: Option<bool>,
 }
 
-/// The members of which a node is sure if it may be cut off from the others.
+/// The strength of a node's side of a possible partition, used to decide which side yields.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(super) struct Standing {
     #[n(0)]
     pub(super) majority: Majority,
-    /// Number of members that it has heard of late, itself included.
+    /// Number of members that the node has recently heard from, including itself.
     #[n(1)]
     pub(super) heard: u32,
 }
 
-/// Side on which most voters of the founded cluster are, as far as a node can tell.
+/// A node's confidence that a quorum of the bootstrapped cluster's voters is on its side of a partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
 pub(super) enum Majority {
-    /// They are not, or nothing is founded.
+    /// This side has no quorum, or no cluster has been bootstrapped.
     #[default]
     #[n(0)]
     No,
-    /// Nothing speaks against it.
+    /// A quorum of voters is listed as alive, but too few have been heard from recently.
     #[n(1)]
     Perhaps,
-    /// The node has heard them.
+    /// The node has recently heard from a quorum of voters.
     #[n(2)]
     Certain,
 }
 
-/// Everything a node knows.
+/// A node's membership state, as exchanged with peers.
 #[derive(Debug)]
 pub(super) struct SharedState {
-    /// The node itself.
+    /// The node that the state comes from.
     pub(super) sender: Peer,
-    /// The members of its engine, failed ones included.
+    /// The members in the sender's SWIM engine, including failed ones.
     pub(super) members: Vec<Member<Peer>>,
-    /// The goodbyes of lives.
+    /// The signed leave messages that the sender knows.
     pub(super) left: Vec<Goodbye>,
-    /// The metadata it has, its own included.
+    /// The metadata records that the sender knows, including its own.
     pub(super) records: Vec<Arc<Record>>,
-    /// The members of which it is sure.
+    /// The strength of the sender's side of a possible partition.
     pub(super) standing: Standing,
-    /// Times for which members that failed or left have been away.
+    /// The time for which each failed or departed member has been absent.
     pub(super) away: Vec<(NodeId, Duration)>,
-    /// True if its sender knows more, or told more than was looked at.
+    /// True if the sender omitted records, or if decoding skipped some because of the signature limit.
     pub(super) is_partial: bool,
 }
 
 impl SharedState {
-    /// The part of it whose epochs are believed; `None` if that of its sender is not.
+    /// Removes the entries whose epoch fails `is_believed`. Returns `None` if the sender's own epoch fails.
     pub(super) fn believed(mut self, is_believed: impl Fn(Epoch) -> bool) -> Option<Self> {
         self.members.retain(|member| is_believed(member.id().epoch()));
         self.left.retain(|goodbye| is_believed(goodbye.life().epoch()));
@@ -213,7 +217,8 @@ impl SharedState {
         is_believed(self.sender.epoch()).then_some(self)
     }
 
-    /// The state with no more records than its reader has time for: the two nodes' own, and others from the reader's place on.
+    /// Limits the metadata records to one batch, which the node `reader` has time to verify. Keeps the sender's and the
+    /// reader's own records, then others from an offset derived from the reader's id.
     pub(super) fn for_reader(self, reader: NodeId) -> Self {
         if self.records.len() <= MAX_TOLD_AT_ONCE {
             return self;
@@ -248,13 +253,13 @@ impl SharedState {
         }
     }
 
-    /// Decodes a state; records for which `is_wanted` is false are skipped unread, and goodbyes for which `is_news` is, as most
-    /// are, since they repeat what is known. Of the others as many are read as there is time for, records from the place on that is
-    /// `me`'s.
+    /// Decodes a state. Skips records that fail `is_wanted` and leave messages that fail `is_news`; most do, because
+    /// they are already known. Verifies the rest up to the signature limit, starting the records at an offset derived
+    /// from `me`.
     ///
     /// # Errors
-    /// If it does not read, tells more than there can be, or has a goodbye that its node has not signed: each node looks at
-    /// those before it passes them on, so that a frame with one is forged, and not worth a look at the rest.
+    /// Fails if the state is malformed, exceeds the size limits, or contains a leave message with an invalid signature.
+    /// Nodes verify leave messages before forwarding them, so such a frame is forged and is rejected entirely.
     pub(super) fn decode(
         encoded: EncodedState,
         is_wanted: impl Fn(&Claimed) -> bool,
@@ -300,7 +305,8 @@ impl SharedState {
             }
         }
         let mut verified = state.left.len();
-        // One node's bad record is no reason to refuse what is said of the others: another version may have other rules.
+        // Skip an invalid record instead of rejecting the whole state, because another version may have different
+        // validation rules.
         for record in accounts {
             let record = record.map_err(|error| failed(&error))?;
             let Some(claimed) = record.claimed().filter(&is_wanted) else { continue };
@@ -315,8 +321,8 @@ impl SharedState {
     }
 }
 
-/// Writes for how long a member has been away, and a second or two more: who takes that over after it was reaped takes it off again
-/// a little sooner than whom it heard it from, so that no member stays for ever because each tells the other of it.
+/// Encodes how long a member has been absent, adding one to two seconds. A node that relearns a reaped member then
+/// reaps it slightly earlier than its source does, so nodes cannot keep reintroducing it to each other forever.
 fn put_away(away: Duration) -> [u8; 4] {
     u32::try_from(away.as_secs() + 2).unwrap_or(u32::MAX).to_be_bytes()
 }
@@ -325,8 +331,8 @@ fn get_away(seconds: [u8; 4]) -> Duration {
     Duration::from_secs(u32::from_be_bytes(seconds).into())
 }
 
-/// Hash of an entry: equal for two nodes that show the same life of a member, active or not, with the same metadata.
-/// Suspicions and incarnations are left out: they come and go, and rumours carry them faster than any comparison.
+/// Hashes a member's entry: its id, generation, whether it is active, and its metadata version. Suspicions and
+/// incarnations are excluded, because they change often and gossip spreads them faster than anti-entropy sync.
 pub(super) fn entry_hash(peer: &Peer, active: bool, stamp: Option<Stamp>) -> EntryHash {
     let mut hash = Sha256::new();
     hash.update(peer.id.as_bytes());
@@ -340,21 +346,22 @@ pub(super) fn entry_hash(peer: &Peer, active: bool, stamp: Option<Stamp>) -> Ent
     hash.finalize().first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
 }
 
-/// The place at which a node begins to read what is more than it has time for: ids are spread evenly.
+/// Returns the offset at which a node starts reading a list that is too long to process at once. Node ids are uniformly
+/// distributed, so the offsets are too.
 pub(super) fn place_of(me: NodeId) -> u64 {
     me.as_bytes().first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
 }
 
-/// Name of an entry by which two nodes find out which ones the other lacks. Of 10,000 entries two are taken for one another
-/// once in 10^11 comparisons.
+/// The hash of a member's entry, which two nodes use to find the entries that the other lacks. With 10,000 entries, a
+/// collision occurs once in 10^11 syncs.
 pub(super) type EntryHash = u64;
 
-/// Writes hashes one after the other.
+/// Encodes entry hashes as one byte string.
 pub(super) fn put_hashes(hashes: impl Iterator<Item = EntryHash>) -> ByteVec {
     hashes.flat_map(EntryHash::to_be_bytes).collect::<Vec<_>>().into()
 }
 
-/// Reads what `put_hashes` wrote, as far as there can be entries, and sorts it.
+/// Decodes at most `MAX_MEMBERS` hashes from the output of `put_hashes`, and returns them sorted and deduplicated.
 pub(super) fn get_hashes(bytes: &[u8]) -> Vec<EntryHash> {
     let hashes = bytes.as_chunks().0.iter().take(MAX_MEMBERS);
     let mut hashes: Vec<_> = hashes.map(|hash| EntryHash::from_be_bytes(*hash)).collect();
@@ -370,7 +377,8 @@ mod tests {
         *,
     };
 
-    /// A node sees by them that it speaks to itself, or that its own record has gone back in time.
+    /// A node needs these two records to detect that it has dialled itself, or that its own state directory was rolled
+    /// back.
     #[test]
     fn a_state_for_a_reader_has_the_records_of_both_nodes_whatever_is_left_out() {
         let state = || SharedState {

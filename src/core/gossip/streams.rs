@@ -1,4 +1,4 @@
-//! The outcomes of streams: a request that has arrived, and a dial that has ended.
+//! Results of TCP exchanges: a decoded inbound request, and a finished outbound dial.
 
 use std::net::SocketAddr;
 
@@ -10,29 +10,29 @@ use crate::{
     wire::{Opened, Origin},
 };
 
-/// Error of a stream that was never opened.
+/// Error message for a dial that was dropped from the queue.
 pub(super) const GIVEN_UP: &str =
     "not dialled: too many addresses were asked for at once; ask again for fewer";
 
-/// A request that opens.
+/// The result of decoding an inbound request frame.
 #[derive(Debug)]
 pub(super) enum Asked {
-    /// It asks this; the answer is sealed for its origin.
+    /// A request to handle, or `None` if it is malformed, and the origin to which the response must be bound.
     Request(Option<Request>, Option<Origin>),
-    /// It is answered with this frame, or not at all.
+    /// The request needs no further handling. Holds the response frame to send, if any.
     Answered(Option<Bytes>),
-    /// It comes from an incompatible agent that gossips at this address.
+    /// The request comes from an incompatible agent that gossips at this address.
     Incompatible(SocketAddr, Mismatch),
 }
 
-/// End of a stream.
+/// The result of a finished outbound request.
 #[derive(Debug)]
 pub(super) struct Ended<'a> {
     pub(super) to: SocketAddr,
     pub(super) purpose: Purpose,
-    /// Answer of the other, or the reason for which there is none.
+    /// The peer's response, or an error message.
     pub(super) answer: Result<Opened<'a>, String>,
-    /// Failure of the stream itself, which tells of the other's host.
+    /// The connection-level failure, if any, which is evidence about the peer's host.
     pub(super) failure: Option<NoAnswer>,
     /// True if the peer answered with another cluster's name. With encryption, that answer is authenticated.
     pub(super) is_other_cluster: bool,
@@ -41,7 +41,7 @@ pub(super) struct Ended<'a> {
 }
 
 impl Ended<'_> {
-    /// False if the stream was dropped from the queue.
+    /// Returns false if the request was dropped from the queue without being dialled.
     pub(super) fn was_dialled(&self) -> bool {
         !matches!(&self.failure, Some(NoAnswer::Failed(why)) if why == GIVEN_UP)
     }

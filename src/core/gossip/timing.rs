@@ -1,4 +1,4 @@
-//! Protocol timing: every constant of the gossip core, with its derivation.
+//! Timing profiles of the gossip protocol, with the derivation of each value.
 
 use std::{
     num::{NonZeroU8, NonZeroU32, NonZeroUsize},
@@ -7,44 +7,49 @@ use std::{
 
 use crate::{backoff::Backoff, wire::MAX_PAYLOAD};
 
-/// Speed of the protocol.
+/// The intervals and timeouts of the gossip protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Time between two probes, each of one member. Detection by all takes half a period until the probe and another until the
-    /// suspicion begins, and the suspicion.
+    /// Interval between probes, each of one member. Cluster-wide detection takes half a period until the probe, another
+    /// period until the suspicion starts, and then the suspicion timeout.
     pub probe_period: Duration,
-    /// Time that an acknowledgement may take before others are asked: p99 of the round trip and scheduling slack of at
-    /// least 60 ms in virtual machines. At most a third of the period, so that the indirect answers fit in.
+    /// Timeout for a direct ack, after which indirect probes are sent. It covers the p99 round-trip time plus at least
+    /// 60 ms of scheduling delay in virtual machines. It is at most a third of the probe period, so that indirect acks
+    /// arrive in time.
     pub probe_rtt: Duration,
-    /// Length of a confirmed suspicion. Together with the probe period, which passes before a suspicion begins, it is longer than the
-    /// pauses that must not be taken for failures. In SWIM and memberlist it grows with the cluster, for a rumour has to reach the
-    /// accused; here each accuser tells it directly, again and again, and has the answer.
+    /// Timeout of a confirmed suspicion. Together with the probe period that precedes a suspicion, it must exceed any
+    /// pause that should not count as a failure. In SWIM and memberlist it grows with the cluster, because a rumour has
+    /// to reach the suspect. Here it is constant, because each accuser repeatedly notifies the suspect directly and
+    /// receives the refutation.
     pub suspicion: Duration,
-    /// Length of a confirmed suspicion if the accused's host takes no connection for as long. The host of a process that stands
-    /// still does take it, so that this only has to outlast outages of the network and of whole machines.
+    /// Timeout of a confirmed suspicion if the suspect's host also accepts no TCP connection for this long. The host of
+    /// a stalled process still accepts connections, so this only has to outlast network and whole-machine outages.
     pub unreached: Duration,
-    /// Time between two rounds in which rumours are passed on, to three members each.
+    /// Interval between gossip rounds, each of which sends rumours to three members.
     pub gossip_period: Duration,
-    /// Time between two comparisons with a random member if all is well, as in memberlist. Each takes ten packets of a stream.
+    /// Steady-state interval between anti-entropy syncs with a random member, as in memberlist. Each sync takes ten TCP
+    /// packets.
     pub compare_period: Duration,
-    /// Time between two dials of one failed member or unseen seed, by the cluster as a whole.
+    /// Interval at which the cluster as a whole dials each failed member and each seed that is not a member.
     pub heal_period: Duration,
-    /// Wait between two rounds of dialling all seeds while alone.
+    /// Backoff between join rounds while this node has no other members.
     pub join_backoff: Backoff,
-    /// Time after which a round dials on, twice as many addresses.
+    /// Delay before a join round dials its next batch of addresses, which is twice as large.
     pub widen_after: Duration,
-    /// Time after which a failed member is taken off the view.
+    /// Time after which a failed member is removed from the member table.
     pub reap_failed: Duration,
-    /// Time after which one that has left is.
+    /// Time after which a member that left gracefully is removed from the member table.
     pub reap_left: Duration,
 }
 
-/// A day: who fails in the evening is still on the list in the morning, for people to see.
+/// Default retention of failed and departed members: one day, so that operators still see an evening failure the next
+/// morning.
 pub const REAPED_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Timing {
-    /// One data centre: a process may stand still for a second (300 + 800 ms), a whole host may be away for half of one (300 + 400
-    /// ms), and everybody knows of a silent host after about a second. docs/performance/details.md has the cost of other values.
+    /// The profile for one data centre. It tolerates a process stall of about a second (300 + 800 ms) and a host outage
+    /// of about half a second (300 + 400 ms). All members learn of an unresponsive host after about a second.
+    /// `docs/performance/details.md` gives the cost of other values.
     pub const LAN: Self = Self {
         probe_period: Duration::from_millis(300),
         probe_rtt: Duration::from_millis(100),
@@ -59,7 +64,7 @@ impl Timing {
         reap_left: REAPED_AFTER,
     };
 
-    /// One host: the same shape, faster, for round trips well below a millisecond.
+    /// The profile for a single host: like the LAN profile but faster, for round trips well below a millisecond.
     pub const LOCAL: Self = Self {
         probe_period: Duration::from_millis(200),
         probe_rtt: Duration::from_millis(60),
@@ -70,12 +75,12 @@ impl Timing {
         ..Self::LAN
     };
 
-    /// Several data centres: round trips up to 300 ms and loss on the way.
+    /// The profile for several data centres, with round trips of up to 300 ms and packet loss.
     pub const WAN: Self = Self {
         probe_period: Duration::from_secs(2),
         probe_rtt: Duration::from_millis(600),
         suspicion: Duration::from_secs(8),
-        // Routes between data centres take seconds to mend.
+        // Routes between data centres take seconds to recover.
         unreached: Duration::from_secs(8),
         gossip_period: Duration::from_millis(300),
         heal_period: Duration::from_secs(5),
@@ -84,33 +89,36 @@ impl Timing {
         ..Self::LAN
     };
 
-    /// Interval at which an accused is told that it is: twice at least before a verdict that others confirm.
+    /// Returns the interval at which a suspect is notified of the suspicion: at least twice before a confirmed
+    /// suspicion times out.
     pub(super) fn warning_period(&self) -> Duration {
         self.suspicion / 3
     }
 
-    /// Time that a member has to refute that its process is gone, which its host said to two of us: they tell it, and it answers.
+    /// Returns the time that a member has to refute after its host refused connections from two nodes: enough for a
+    /// notification and its reply.
     pub(super) fn gone_after(&self) -> Duration {
         self.gossip_period * 3 / 2
     }
 
-    /// Silence of all others after which a node with members says that it is cut off. Each period brings it a ping and an
-    /// answer; at 50 % loss eight without either come once in a thousand.
+    /// Returns the time without any incoming message after which a node that has members considers itself isolated.
+    /// Each probe period brings a ping and an ack; at 50% loss, eight periods with neither occur once in a thousand.
     pub(super) fn deaf_after(&self) -> Duration {
         self.probe_period * 8
     }
 
-    /// Length of a pause from which on this process may have missed answers.
+    /// Returns the length of a process pause above which this node may have missed acks.
     pub fn stall(&self) -> Duration {
         self.probe_period.max(Duration::from_millis(500))
     }
 
-    /// The time after which members that are away, failed or left, are looked at for the first time.
+    /// Returns the time after which a failed or departed member is first checked for removal.
     pub(super) fn first_reaping(&self) -> Duration {
         self.reap_failed.min(self.reap_left)
     }
 
-    /// The engine's configuration for a cluster of `size`. Its own announcing is off: the join and heal loop does it.
+    /// Returns the SWIM engine's configuration for a cluster of `size` nodes. The engine's periodic announcements are
+    /// disabled, because the join and heal loop replaces them.
     pub(super) fn engine(&self, size: usize) -> foca::Config {
         let mut config = foca::Config::new_lan(NonZeroU32::MIN);
         config.probe_period = self.probe_period;
@@ -129,10 +137,10 @@ impl Timing {
     }
 }
 
-/// Number of times that each node passes a rumour on. One passed on `x` times misses a node with probability about `e^-x`, so
-/// that it takes more than `2 ln N` for none of `N` to miss it; five on top are for losses. The engine's own default leaves 6 of
-/// 1,000 nodes unaware of a join. The count is fixed when a rumour begins, so a cluster counts as one of thirty at
-/// least: it may be about to be.
+/// Returns how many times each node retransmits a rumour. A rumour sent `x` times misses a given node with probability
+/// about `e^-x`, so reaching all `N` nodes takes more than `2 ln N` transmissions; five more allow for packet loss. The
+/// SWIM engine's default leaves 6 of 1,000 nodes unaware of a join. The count is fixed when a rumour is queued, so the
+/// size is taken to be at least 30 in case the cluster is about to grow.
 fn transmissions(size: usize) -> NonZeroU8 {
     let size = f64::from(u32::try_from(size.max(30)).unwrap_or(u32::MAX));
     // At most 2 ln 2^32 + 5 = 50.

@@ -10,7 +10,7 @@ use crate::{bootstrap::protocols::Mismatch, gossip::facts::Facts};
 
 /// Time for which an incompatible peer that is not a seed is remembered after its last contact. It covers a restart of that agent.
 const UNLISTED_FOR: Duration = Duration::from_secs(60);
-/// Number of findings from which on only seeds are added. One finding is enough to prevent a bootstrap.
+/// Number of recorded incompatible peers at which only seeds are still added. One is enough to prevent a bootstrap.
 const MAX_UNLISTED: usize = 64;
 
 /// The results of protocol checks.

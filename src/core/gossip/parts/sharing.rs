@@ -1,4 +1,4 @@
-//! The state that a node gives to another: all of it, or the entries of some members.
+//! Builds the state that this node sends to a peer, either in full or for selected members.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -15,14 +15,15 @@ use crate::{
     node::NodeId,
 };
 
-/// Everything that this node knows.
+/// Returns this node's full state.
 pub(super) fn whole(partition: &Partition, facts: &Facts<'_>) -> SharedState {
     let members = facts.engine.states().cloned().collect();
     let records = facts.roster.records().map(|(_, record)| Arc::clone(record)).collect();
     state(members, records, facts.roster.left().copied().collect(), partition, facts)
 }
 
-/// The entries of these nodes. They are looked up one by one: a newcomer asks for a large cluster in a hundred parts.
+/// Returns the state of the given nodes. Entries are looked up individually, because a joining node fetches a large
+/// cluster in about a hundred batches.
 pub(super) fn part(ids: &BTreeSet<NodeId>, partition: &Partition, facts: &Facts<'_>) -> SharedState {
     let others = ids.iter().filter(|id| **id != facts.me().id);
     let members = others.filter_map(|id| facts.roster.member_state(id)).collect();

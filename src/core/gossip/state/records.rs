@@ -1,5 +1,5 @@
-//! The metadata in a state: written from what is known, and read one by one. A frame may have thousands of them, most of which repeat
-//! what is known, so that none is kept beside the frame before it is wanted.
+//! Encoding and lazy decoding of the metadata records in a state. A frame may hold thousands of records, most of them
+//! already known, so they are decoded one at a time and copied only if needed.
 
 use std::sync::Arc;
 
@@ -13,16 +13,16 @@ use crate::{
     signing::Seal,
 };
 
-/// A list of them: of a state that is to be written, or as it was told.
+/// A list of metadata records, either local ones to be encoded or received ones that are not yet decoded.
 #[derive(Debug)]
 pub(super) enum Records {
     Known(Vec<Arc<Record>>),
-    /// The list as it stands in the frame.
+    /// The encoded list, as received in a frame.
     Told(Vec<u8>),
 }
 
 impl Records {
-    /// The list as it stands in a frame.
+    /// Returns the list in encoded form.
     pub(super) fn into_told(self) -> Vec<u8> {
         match self {
             Self::Known(_) => minicbor::to_vec(&self).expect("writing to a vector cannot fail"),
@@ -55,10 +55,11 @@ impl<'b, C> Decode<'b, C> for Records {
     }
 }
 
-/// Reads a list, one by one, from a place on that `from` picks, and round to it again.
+/// Returns an iterator that decodes the records one at a time, starting at index `from` modulo the length and wrapping
+/// around.
 ///
 /// # Errors
-/// If it does not read, or has more than `most`.
+/// Fails if the list header is malformed or the list has more than `most` records.
 pub(super) fn read(
     told: &[u8],
     most: usize,
@@ -74,7 +75,7 @@ pub(super) fn read(
     Ok(rest.chain((0..first).map(move |_| again.decode())))
 }
 
-/// Metadata of a node, with the proof of the life that it is about.
+/// The wire format of a node's metadata record, with the signed proof of its generation.
 #[derive(Debug, Encode, Decode)]
 #[cbor(map)]
 pub(super) struct EncodedRecord<'b> {
@@ -82,7 +83,7 @@ pub(super) struct EncodedRecord<'b> {
     version: u32,
     #[b(3)]
     pub(super) bytes: &'b ByteSlice,
-    /// The owner, in the life that this is about.
+    /// The owner's encoded id, generation and address.
     #[b(4)]
     peer: &'b ByteSlice,
     #[n(5)]
@@ -104,7 +105,8 @@ impl EncodedRecord<'_> {
         EncodedRecord { version: stamp.version, bytes, peer, instance, seal }.encode(e, context)
     }
 
-    /// The proof in it, without the digest of the metadata, if it reads.
+    /// Returns the record's unverified proof with a zeroed metadata digest, or `None` if the owner's identity is
+    /// malformed.
     pub(super) fn claimed(&self) -> Option<Claimed> {
         let owner = get_peer(&mut &**self.peer).ok()?;
         let stamp = Stamp { epoch: owner.epoch(), version: self.version };
