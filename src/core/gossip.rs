@@ -174,8 +174,8 @@ impl Gossip {
         self.parts.pump(now);
     }
 
-    /// Sets the voters of the bootstrapped cluster and the number that a quorum requires. `voters` is empty if the
-    /// quorum is unknown.
+    /// Sets the voters of the bootstrapped cluster and the number that a quorum requires. `voters` is empty unless this
+    /// node sees a quorum.
     pub fn set_voters(&mut self, voters: Vec<NodeId>, required: usize) {
         self.parts.partition.set_voters(voters, required);
     }

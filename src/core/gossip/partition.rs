@@ -35,7 +35,7 @@ const MOST_HEARD: usize = 128;
 /// State used to decide which side yields when a partition heals.
 #[derive(Debug, Default)]
 pub(super) struct Partition {
-    /// Voters of the bootstrapped cluster. Empty if the quorum is unknown.
+    /// Voters of the bootstrapped cluster. Empty unless this node sees a quorum.
     voters: Vec<NodeId>,
     /// Number of voters required for a quorum.
     required: usize,
