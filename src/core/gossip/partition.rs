@@ -22,8 +22,8 @@ use super::{
 };
 use crate::{membership::MemberStatus, node::NodeId};
 
-/// Time after rejoining during which a node does not pass on its former side's claims about the other side of the
-/// partition.
+/// Time after rejoining during which a node raises no suspicions from other nodes' failure declarations, because its
+/// former side may still consider the other side of the partition failed.
 const SETTLES_WITHIN: Duration = Duration::from_secs(30);
 /// Size of a partition's other side up to which all rejoining nodes contact the same node there. Above it, each picks
 /// one at random.
