@@ -1,6 +1,7 @@
-//! The failure detector: who is suspected, how long the accused has to refute, and when the verdict falls. The engine's
-//! own suspicion is one timer at one prober; here it waits for others to confirm (Lifeguard's dynamic suspicion), asks
-//! them at once instead of waiting until chance has them probe, and tells the accused.
+//! The failure detector: tracks which members are suspected, how long they have to refute, and when they are declared
+//! failed. In foca a suspicion is a single timer on the probing node. Here the timeout shrinks as other members confirm
+//! (Lifeguard's dynamic suspicion), other members are asked to probe at once instead of in their own time, and the
+//! suspect is notified directly.
 
 mod accusers;
 mod asking;
@@ -49,27 +50,27 @@ use super::{
 };
 use crate::node::NodeId;
 
-/// Everything this node knows about suspicions, and about how members answer.
+/// The failure detector's state: open suspicions, and the probe history of each member.
 #[derive(Debug, Default)]
 pub(super) struct Detector {
-    /// Suspicions that this node follows up.
+    /// Suspicions that this node is tracking, by suspected member.
     cases: BTreeMap<NodeId, Case>,
     checks: Checks,
     accusers: Accusers,
-    /// Time at which a suspect that was heard from was last told that it is one.
+    /// Time of the last reminder sent to each suspect that is still sending messages but has not refuted.
     reminded: BTreeMap<NodeId, Instant>,
-    /// Members over which another node's verdict waits.
+    /// Members that another node has declared failed, and for which a timer is running to apply that declaration.
     sentenced: BTreeSet<NodeId>,
     probes: Probes,
     speech: Speech,
     trouble: Trouble,
     health: Health,
-    /// Number of suspicions followed up since the start.
+    /// Number of suspicions that this node has opened since startup.
     suspicions: u64,
 }
 
 impl Detector {
-    /// Takes in further evidence against a member whose case is open. Returns whether it is.
+    /// Adds evidence to the open suspicion of a member. Returns false if no matching suspicion is open.
     pub(super) fn add_evidence(
         &mut self,
         suspect: &Suspect,
@@ -91,7 +92,8 @@ impl Detector {
         true
     }
 
-    /// Opens the case of a suspicion, if the engine has taken it.
+    /// Starts tracking a suspicion and notifies the suspect and other members. Does nothing unless foca has marked the
+    /// member as suspect at this incarnation.
     pub(super) fn open_case(
         &mut self,
         suspect: &Suspect,
@@ -119,7 +121,7 @@ impl Detector {
         self.plan_verdict(&accused.id, facts, out);
     }
 
-    /// Tells everybody that this node suspects a member, unless enough others do.
+    /// Gossips that this node suspects a member, unless enough other members have already reported the same.
     fn accuse(
         &self,
         accused: &Peer,
@@ -134,14 +136,15 @@ impl Detector {
         }
     }
 
-    /// True if so many others accuse the same member of the same that one more accusation is of no use.
+    /// Returns true if enough equivalent accusations against the member are known that another would be redundant.
     pub(super) fn has_enough(&self, said: &Accusation) -> bool {
         self.accusers.are_enough(said)
     }
 
-    /// Takes in another node's accusation. This node refutes those against itself, also if they come through others: an
-    /// accuser that was parted from it could not tell it, and an accusation that nobody refutes would confirm another's
-    /// suspicion an hour later.
+    /// Handles another node's accusation, that is, its report that it suspects a member.
+    ///
+    /// This node refutes accusations against itself, even second-hand ones: a partitioned accuser cannot notify it
+    /// directly, and an unrefuted accusation could confirm an unrelated suspicion an hour later.
     pub(super) fn hear_accusation(&mut self, said: Accusation, facts: &Facts<'_>, out: &mut Vec<Action>) {
         let Accusation { from, accused, incarnation, .. } = said;
         let me = facts.me();
@@ -159,18 +162,20 @@ impl Detector {
     fn verdict_at(&self, case: &Case, facts: &Facts<'_>) -> Instant {
         let patience = self.trouble.patience(case.accused.id, facts.now);
         let confirmed = facts.timing.suspicion * patience;
-        // A connection that fails says little where packets get lost, or of a member that has come back before.
+        // A failed connection is weak evidence if packets are being lost, or if the member was wrongly declared failed
+        // before.
         let unreached = if patience > 1 || self.sees_loss() { confirmed } else { facts.timing.unreached };
         let waits = Waits { confirmed, unreached, gone: facts.timing.gone_after() };
         case.verdict_at(&self.confirmers(case), waits, facts.size().saturating_sub(2))
     }
 
-    /// Evidence that others found who suspect the same.
+    /// Returns the evidence reported by each other node that confirms this suspicion.
     fn confirmers(&self, case: &Case) -> Vec<Evidence> {
         self.accusers.evidence(&case.accused, case.incarnation)
     }
 
-    /// Plans the next look at a suspicion: at its end, or when the accused is to be told once more.
+    /// Schedules the next review of a suspicion: when it times out or when the suspect is due another notification,
+    /// whichever comes first.
     fn plan_verdict(&self, id: &NodeId, facts: &Facts<'_>, out: &mut Vec<Action>) {
         if let Some(case) = self.cases.get(id) {
             let at = self.verdict_at(case, facts).min(case.warned + facts.timing.warning_period());
@@ -178,9 +183,11 @@ impl Detector {
         }
     }
 
-    /// Judges a suspicion if it has run out. foca 2.0.0 tells a member that it is down when its suspicion ends, even if it
-    /// has refuted it in time; a healthy node then renews itself, and at 20 % loss clusters of three never come to rest. So
-    /// a suspicion that was refuted never reaches the engine.
+    /// Reviews a suspicion, and declares the member failed if the suspicion has timed out.
+    ///
+    /// When its suspicion timer fires, foca 2.0.0 tells the member that it is down even if it refuted in time. The
+    /// healthy member then rejoins under a new generation, and at 20 % packet loss a three-node cluster never
+    /// stabilises. The timeout of a refuted suspicion is therefore never passed to foca.
     pub(super) fn review(&mut self, id: NodeId, facts: &Facts<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
         let Some(case) = self.cases.get(&id) else { return };
         let (accused, incarnation) = (case.accused, case.incarnation);
@@ -189,7 +196,7 @@ impl Detector {
             return;
         }
         if self.verdict_at(case, facts) > facts.now {
-            // The datagram that told it may be lost, or thrown away by a host that is flooded.
+            // Notify the suspect again: the earlier datagram may have been lost, or dropped by a flooded host.
             if let Some(case) = self.cases.get_mut(&id)
                 && case.warned + facts.timing.warning_period() <= facts.now
             {
@@ -214,7 +221,7 @@ impl Detector {
         out.push(Action::Condemn { accused, incarnation, judge });
     }
 
-    /// Gives the accused its time once more, and tells it so.
+    /// Restarts a suspicion's timeout, notifies the suspect, and asks other members to probe it again.
     fn begin_again(&mut self, id: NodeId, facts: &Facts<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
         let Some(case) = self.cases.get_mut(&id) else { return };
         case.begin(facts);
@@ -224,12 +231,13 @@ impl Detector {
         self.plan_verdict(&id, facts, out);
     }
 
-    /// Gives all accused their time once more, since they could not refute to a process that was paused.
+    /// Restarts the timeout of every suspicion after this process was paused, since it could not receive refutations
+    /// during the pause.
     pub(super) fn begin_all_again(&mut self, now: Instant) {
         self.cases.values_mut().for_each(|case| (case.since, case.is_unreached) = (now, false));
     }
 
-    /// Looks at a member that another node suspects, by datagram and by stream.
+    /// Starts a confirmation probe, over both UDP and TCP, of a member that `asker` suspects.
     pub(super) fn check(
         &mut self,
         asker: Peer,
@@ -239,7 +247,7 @@ impl Detector {
         out: &mut Vec<Action>,
     ) {
         let Some(known) = facts.roster.active_state(accused) else { return };
-        // The accused travels without its address.
+        // The request does not include the suspect's address, so use the locally known one.
         let accused = *known.id();
         if known.incarnation() > incarnation {
             return out.push(Action::Send(asker, Draft::update(known)));
@@ -254,7 +262,8 @@ impl Detector {
         out.push(Action::After(wait, Tick::CheckEnds(accused.id)));
     }
 
-    /// Ends the look at a member: by an answer, by a refusal, or because its time is over.
+    /// Ends a confirmation probe after a response, a refused connection or a timeout, and reports the result to the
+    /// nodes that requested it.
     pub(super) fn end_check(
         &mut self,
         id: &NodeId,
@@ -277,7 +286,7 @@ impl Detector {
         out.extend(askers.into_iter().map(|asker| Action::Send(asker, Draft::item(item.clone()))));
     }
 
-    /// Takes note that the stream of a ping or of a look has ended, with an answer or by this failure.
+    /// Handles the end of a TCP ping or confirmation probe. `failure` is `None` if a response arrived.
     pub(super) fn end_stream(
         &mut self,
         purpose: Purpose,
@@ -303,7 +312,7 @@ impl Detector {
         }
     }
 
-    /// Takes note that a host has refused the stream of a ping: its process is gone.
+    /// Handles a refused connection for a TCP ping, which suggests that the target's process has exited.
     fn note_refused_ping(&self, target: Peer, facts: &Facts<'_>, out: &mut Vec<Action>) {
         if let Some((_, sent)) = self.probes.open().filter(|(open, _)| *open == target)
             && !self.speech.has_spoken(&target, sent, facts)
@@ -315,8 +324,9 @@ impl Detector {
         }
     }
 
-    /// Weighs another node's verdict on an active member. That node may have been cut off from the member, or from
-    /// everybody, so its word counts only once the member has been suspect for as long as it takes to refute that.
+    /// Handles another node's declaration that an active member has failed. That node may have been partitioned from
+    /// the member or from the whole cluster, so the declaration is applied only after the member has been suspect here
+    /// for long enough to refute.
     pub(super) fn hear_verdict(&mut self, verdict: &Member<Peer>, facts: &Facts<'_>, out: &mut Vec<Action>) {
         let (accused, incarnation) = (*verdict.id(), verdict.incarnation());
         if self.is_doubted(&accused) {
@@ -337,7 +347,7 @@ impl Detector {
         self.cases.get(&accused.id).is_some_and(|case| case.doubted && case.accused == *accused)
     }
 
-    /// Carries out another node's verdict, if the accused has had the time to refute it and did not.
+    /// Applies another node's failure declaration if the member has had time to refute and is still suspect.
     pub(super) fn carry_out(
         &mut self,
         accused: &Peer,
@@ -352,8 +362,8 @@ impl Detector {
         }
     }
 
-    /// Tells a suspect that was heard from that it is one: if what told it so was lost, it does not know, and stays
-    /// suspect until it refutes.
+    /// Reminds a suspect, after a message from it, that it is suspected. The first notification may have been lost, and
+    /// the member stays suspect until it refutes.
     pub(super) fn remind(&mut self, heard: &Peer, facts: &Facts<'_>, out: &mut Vec<Action>) {
         let Life::Suspect { incarnation, .. } = facts.roster.state(heard) else { return };
         let is_due = |at: &Instant| facts.now >= *at + facts.timing.gone_after();
@@ -363,7 +373,7 @@ impl Detector {
         }
     }
 
-    /// Takes note of a message of the engine that is about to be sent.
+    /// Records a message that foca is about to send. Having to refute a suspicion worsens the local health score.
     pub(super) fn note_sent(&mut self, sent: &Sent, roster: &Roster, now: Instant) {
         if sent.refutes {
             self.health.worsen(1);
@@ -371,7 +381,7 @@ impl Detector {
         self.probes.note_sent(sent, roster, now);
     }
 
-    /// Takes note of a message that came, of which the first datagram that answers a probe tells the round trip.
+    /// Records a received SWIM message. Returns the round-trip time if it is the first UDP ack for the current probe.
     pub(super) fn note_received(
         &mut self,
         header: &Header<Peer>,
@@ -387,23 +397,24 @@ impl Detector {
         round_trip
     }
 
-    /// Takes note that a helper had no answer to a probe either.
+    /// Records a nack: a member asked to probe indirectly got no response from the target either.
     pub(super) fn note_nack(&mut self, number: u8) {
         self.probes.note_nack(number);
     }
 
-    /// Tells a node that asked for help with its probe that no answer came, unless one did.
+    /// Sends a nack to the node that requested an indirect probe, unless the target has responded.
     pub(super) fn tell_nack(&mut self, asker: Peer, target: NodeId, number: u8, out: &mut Vec<Action>) {
         self.probes.tell_nack(asker, target, number, out);
     }
 
-    /// Asks once more whether the member under probe is there, if it has not answered: over a stream, and by others.
+    /// Retries the current probe over TCP and indirectly through other members, if the target has not responded yet.
     pub(super) fn ask_otherwise(&mut self, facts: &Facts<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
         self.probes.ask_otherwise(facts, rng, out);
     }
 
-    /// Ends the probe under way, just before the next, and suspects its target if that is silent. Returns the target if it speaks and
-    /// cannot be reached.
+    /// Ends the current probe just before the next one starts, and suspects the target if it did not respond. If the
+    /// target missed the probe but its own messages still arrive (one-way connectivity), returns its id instead of
+    /// suspecting it.
     pub(super) fn end_probe(&mut self, facts: &Facts<'_>, out: &mut Vec<Action>) -> Option<NodeId> {
         let speaker = self.speech.answer(&mut self.probes, facts);
         if speaker.is_none()
@@ -420,23 +431,24 @@ impl Detector {
         speaker
     }
 
-    /// Takes note that this node is slow.
+    /// Worsens the local health score because this node is running slowly.
     pub(super) fn note_slow(&mut self) {
         self.health.worsen(1);
     }
 
-    /// Time that this node waits for an answer.
+    /// Returns the probe response timeout, scaled by the local health score.
     fn answer_within(&self, timing: &Timing) -> Duration {
         self.health.stretch(self.probes.wait(timing))
     }
 
-    /// Time after which a timer of the engine runs that it wants after `wait`: a node that is not well, or whose network
-    /// is slow, takes longer.
+    /// Returns the actual delay for a timer that foca requested after `wait`. Probe timers take longer if local health
+    /// is poor or the network is slow.
     pub(super) fn pace(&self, timer: &Timer<Peer>, wait: Duration, timing: &Timing) -> Wait {
         self.probes.pace(timer, wait, self.health, timing)
     }
 
-    /// Takes note of a change of a member. Returns until when it counts as degraded, if that may be longer than before.
+    /// Records a change in a member's state for flap detection. Returns the time until which the member counts as
+    /// degraded, if this change may have extended it.
     pub(super) fn note_change(
         &mut self,
         change: &Change,
@@ -446,27 +458,27 @@ impl Detector {
         self.trouble.note_change(change, confirmed, now)
     }
 
-    /// True if a member comes and goes.
+    /// Returns true if a member is flapping, or if its messages arrive but its address is unreachable.
     pub(super) fn is_degraded(&self, id: NodeId, now: Instant) -> bool {
         self.trouble.degraded_until(id, now).is_some() || self.speech.is_unreachable(&id)
     }
 
-    /// True if datagrams to members that live were lost of late.
+    /// Returns true if UDP probes of live members were recently lost.
     pub(super) fn sees_loss(&self) -> bool {
         self.probes.sees_loss()
     }
 
-    /// The way to a member.
+    /// Returns a member's round-trip time and the path by which it last answered a probe.
     pub(super) fn way(&self, id: &NodeId) -> Way {
         self.probes.way(id)
     }
 
-    /// Number of suspicions followed up since the start.
+    /// Returns the number of suspicions that this node has opened since startup.
     pub(super) fn suspicions(&self) -> u64 {
         self.suspicions
     }
 
-    /// Forgets nodes that are no longer known.
+    /// Drops all state about nodes for which `known` returns false.
     pub(super) fn retain(&mut self, known: impl Fn(&NodeId) -> bool) {
         self.accusers.retain(&known);
         self.cases.retain(|id, _| known(id));
@@ -478,7 +490,7 @@ impl Detector {
         self.trouble.retain(known);
     }
 
-    /// Forgets all suspicions, this node's and those of others.
+    /// Clears all suspicions, both this node's own and those reported by other nodes.
     pub(super) fn forget_suspicions(&mut self) {
         let Self { cases, checks, accusers, reminded, sentenced, .. } = self;
         cases.clear();

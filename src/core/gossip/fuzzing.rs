@@ -1,5 +1,5 @@
-//! Hostile peers: each decoder by itself, and a whole machine among peers that are of its cluster and know how to write
-//! anything. Nothing here is part of the agent.
+//! Fuzz targets for gossip: each decoder in isolation, and a whole state machine fed by malicious peers of the same
+//! cluster that can send arbitrary messages. This code is not compiled into the agent.
 
 #![expect(clippy::unwrap_in_result, reason = "what cannot happen should stop the fuzzer")]
 
@@ -36,14 +36,14 @@ use crate::{
     wire::{self, Kind},
 };
 
-/// Upper bound on packets and events that follow one input: a goodbye goes to 128, and each of a datagram's 40 members
-/// causes at most an answer and a dial.
+/// Maximum number of packets and events that one input may cause: a leave message goes to 128 members, and each of the
+/// 40 members in a datagram causes at most one response and one connection.
 const MOST_SENT: usize = 512;
-/// Bytes of the shortest mention of a node.
+/// Minimum number of input bytes needed to refer to a node.
 const MENTION: usize = NodeId::LEN;
 
-/// Messages of the engine and their members: each that reads is written to the same bytes, and a destination that was
-/// shortened for this node is restored.
+/// Checks that SWIM headers and members re-encode to the bytes they were decoded from, and that restoring and then
+/// shortening a message's destination is lossless.
 pub(crate) fn swim(data: &[u8]) {
     let mut rest = data;
     if let Ok(header) = SwimCodec.decode_header(&mut rest) {
@@ -63,7 +63,7 @@ pub(crate) fn swim(data: &[u8]) {
     }
 }
 
-/// Rumours: each that reads is written to bytes that mean the same.
+/// Checks that every rumour that decodes survives a round trip through the encoder.
 pub(crate) fn rumour(data: &[u8]) {
     let Ok(rumour) = rumours::read(data, &me(), &reader()) else { return };
     let written = rumour.encode();
@@ -71,17 +71,17 @@ pub(crate) fn rumour(data: &[u8]) {
     assert_eq!(again.encode(), written);
 }
 
-/// Metadata: each that reads is written to bytes that mean the same.
+/// Checks that all metadata that decodes survives a round trip through the encoder.
 pub(crate) fn metadata(data: &[u8]) {
     let Ok(metadata) = decode_metadata(data) else { return };
     match encode_metadata(&metadata) {
         Ok(bytes) => assert_eq!(decode_metadata(&bytes), Ok(metadata)),
-        // Fields that were left out are written.
+        // Encoding adds fields that the input omitted, so input near the size limit may exceed it.
         Err(_) => assert!(data.len() > MAX_METADATA - 64),
     }
 }
 
-/// Frames on streams: each that reads is written to bytes that mean the same.
+/// Checks that every stream frame that decodes survives a round trip through the encoder.
 pub(crate) fn frame(data: &[u8]) {
     if let Ok(request) = frame::read::<Request>(data) {
         rewrite(&request);
@@ -109,7 +109,7 @@ fn rewrite<T: minicbor::Encode<()> + for<'b> minicbor::Decode<'b, ()>>(value: &T
 }
 
 fn decode(encoded: EncodedState) -> Result<SharedState, FrameError> {
-    // The order stays for whoever begins with the first.
+    // Starting from the lowest possible id preserves the order of the entries.
     let first = NodeId::try_from(1_u128.to_be_bytes()).expect("it is not nil");
     SharedState::decode(encoded, |_| true, |_| true, first, &reader())
 }
@@ -121,7 +121,7 @@ fn restate(encoded: EncodedState) {
     assert_eq!(again.map(|state| frame::write(&state.encode())), Some(bytes));
 }
 
-/// This node.
+/// Returns the identity of the node under test.
 fn me() -> Peer {
     Peer::new(id(1), addr(1), Epoch(1_700_000_000_000), 0)
 }
@@ -130,17 +130,17 @@ fn id(number: u8) -> NodeId {
     key(number).id()
 }
 
-/// Reader of what the nodes sign.
+/// Returns a verifier for the test cluster's signed records.
 fn reader() -> Reader {
     Reader::new(cluster(), Record::read)
 }
 
-/// The key of a node among the few.
+/// Returns the key of one of the six test nodes, or node 1's key for any other id.
 fn key_of(id: NodeId) -> NodeKey {
     (1..=6).map(key).find(|key| key.id() == id).unwrap_or_else(|| key(1))
 }
 
-/// The goodbye of a life, signed by its node.
+/// Generates a validly signed leave message for an arbitrary test peer.
 fn goodbye(u: &mut Unstructured<'_>) -> Result<Goodbye> {
     let life = peer(u)?;
     Ok(Goodbye::say(&key_of(life.id), &cluster(), life))
@@ -165,7 +165,7 @@ fn own_metadata() -> Metadata {
     }
 }
 
-/// One of a few nodes, this one among them, in any of its lives, at any of a few addresses.
+/// Generates one of the six test nodes (possibly the node under test) with an arbitrary generation and test address.
 fn peer(u: &mut Unstructured<'_>) -> Result<Peer> {
     let number = u.int_in_range(1..=6)?;
     let at = if u.ratio(7, 8)? { number } else { u.int_in_range(1..=6)? };
@@ -189,7 +189,7 @@ fn some<T>(
     (0..u.int_in_range(0..=most)?).map(|_| one(u)).collect()
 }
 
-/// The next bytes of the input, as they are.
+/// Takes up to 255 bytes of fuzz input unchanged.
 fn raw(u: &mut Unstructured<'_>) -> Result<Vec<u8>> {
     let length = u.int_in_range(0..=255_usize)?.min(u.len());
     u.bytes(length).map(<[u8]>::to_vec)
@@ -199,7 +199,7 @@ fn record(u: &mut Unstructured<'_>) -> Result<Arc<Record>> {
     let life = peer(u)?;
     let metadata = Metadata {
         role: if u.arbitrary()? { Role::Server } else { Role::Observer },
-        // Too much for a rumour, now and then.
+        // Occasionally too large to fit in a rumour.
         tags: (0..u.int_in_range(0..=2)?)
             .filter_map(|n: u8| Some((format!("t{n}").parse().ok()?, "x".repeat(400))))
             .collect(),
@@ -257,7 +257,7 @@ fn evidence(u: &mut Unstructured<'_>) -> Result<Evidence> {
     Ok(if u.arbitrary()? { Evidence::Refused } else { Evidence::Silent })
 }
 
-/// A message of the engine for `to`, with updates and rumours.
+/// Generates a SWIM message, usually addressed to `to`, with piggybacked updates and rumours.
 fn message(u: &mut Unstructured<'_>, to: Peer) -> Result<Vec<u8>> {
     let probe_number = u.arbitrary()?;
     let message = match u.int_in_range(1..=11)? {
@@ -278,7 +278,7 @@ fn message(u: &mut Unstructured<'_>, to: Peer) -> Result<Vec<u8>> {
     let mut out = Vec::new();
     SwimCodec.encode_header(&header, &mut out).expect("a vector has room");
     let updates = some(u, 6, member)?;
-    // A count that is wrong, now and then.
+    // Occasionally write a wrong count.
     let count = if u.ratio(31, 32)? { u16::try_from(updates.len()).unwrap_or(0) } else { u.arbitrary()? };
     out.put_u16(count);
     for update in updates {
@@ -291,23 +291,23 @@ fn message(u: &mut Unstructured<'_>, to: Peer) -> Result<Vec<u8>> {
     Ok(out)
 }
 
-/// A challenge that a copy of the victim, or anybody, sends.
+/// Generates a duplicate-identity challenge, as sent by another process that has the key of the node under test.
 fn challenge(u: &mut Unstructured<'_>) -> Result<Challenge> {
     let mut own = Own::new(key(1), cluster(), u.arbitrary()?, None);
     let mut rng = StdRng::seed_from_u64(u.arbitrary()?);
     own.challenge(addr(u.int_in_range(1..=9)?), peer(u)?, &mut rng).ok_or(arbitrary::Error::IncorrectFormat)
 }
 
-/// A machine, and its dials that are not yet answered.
+/// The gossip state machine under test, with its outgoing connections that still await a response.
 struct Victim {
     gossip: Gossip,
     now: Instant,
     dials: Vec<ExchangeId>,
 }
 
-/// Plays an input against a machine. It must not panic, must send what others can read and no more than a
-/// little for each input, know no more nodes than were mentioned to it, keep its own word about itself, and in the end
-/// still answer a stranger.
+/// Runs fuzz input against a gossip state machine. The machine must not panic, must send only a bounded number of
+/// well-formed packets per input, must know no more nodes than the input mentions, must keep its own identity and
+/// metadata, and must still respond to a new peer at the end.
 pub(crate) fn hostile_peers(data: &[u8], now: Instant) {
     let settings = Settings {
         cluster: cluster(),
@@ -326,7 +326,8 @@ pub(crate) fn hostile_peers(data: &[u8], now: Instant) {
     let mut victim = Victim { gossip, now, dials: Vec::new() };
     victim.drain();
     let mut u = Unstructured::new(data);
-    // Ends where the input does; a structured input may mention a node with less than its id's bytes.
+    // Run until the input is exhausted. The bound allows extra members because structured input can name a node in
+    // fewer bytes than an id.
     while !u.is_empty() && victim.turn(&mut u).is_ok() {
         victim.drain();
         let known = victim.gossip.membership().members.len();
@@ -436,7 +437,7 @@ impl Victim {
         Ok(())
     }
 
-    /// Time passes, with a look at whatever is due on the way, or in one jump.
+    /// Advances the clock by `wait`, firing up to 64 timers at their due times and then jumping to the end.
     fn wait(&mut self, wait: Duration) {
         let until = self.now + wait;
         for _ in 0..64 {
@@ -453,7 +454,7 @@ impl Victim {
         self.gossip.handle_timeout(until);
     }
 
-    /// Takes out and checks its output.
+    /// Drains the machine's output and checks its invariants.
     fn drain(&mut self) {
         let mut sent = 0;
         while let Some(transmit) = self.gossip.poll_transmit() {
@@ -483,7 +484,7 @@ impl Victim {
         assert!(self.gossip.membership().members.contains_key(&id(1)));
     }
 
-    /// A node that nobody has heard of yet asks it, by a stream and by a datagram.
+    /// Checks that the machine still responds to a previously unknown node, over both TCP and UDP.
     fn still_answers(&mut self, data: &[u8]) {
         if self.gossip.parts.phase != Phase::Running {
             return;
@@ -518,7 +519,7 @@ impl Victim {
     }
 }
 
-/// Failure of a dial by the number that an input draws for it: each kind, so that each is fuzzed.
+/// Maps a number from the fuzz input to a connection failure, covering every kind of failure.
 fn no_answer(failure: u8) -> NoAnswer {
     match failure {
         8 => NoAnswer::Refused,
@@ -536,7 +537,7 @@ fn sendable(to: SocketAddr) {
 mod tests {
     use super::*;
 
-    /// A failure that no number stands for is never fuzzed, which happened to refusals.
+    /// A kind of connection failure that no input number maps to would never be fuzzed.
     #[test]
     fn every_failure_of_a_dial_is_drawn() {
         let drawn = [8, 9, 10, 11].map(no_answer);

@@ -1,5 +1,5 @@
-//! The view: who is there, in which life and status, with which metadata, and when each node was last heard. It is kept
-//! up entry by entry, because to compute a large cluster's anew for each piece of news would be the most of all work.
+//! The local membership view: each member's generation, status, metadata and time of last contact. It is updated
+//! incrementally, because rebuilding a large cluster's view on every update would dominate CPU time.
 
 mod entries;
 mod life;
@@ -34,33 +34,36 @@ use crate::{
     node::NodeId,
 };
 
-/// Nodes that are no members of which metadata and goodbyes are kept at least: both may come before the member does.
+/// Minimum number of non-members whose metadata and leave messages are kept, since both may arrive before the member
+/// itself is known.
 const HEARSAY: usize = 64;
 
-/// Everything that is known of members. The engine decides who they are; the roster is compared with it after each call.
+/// Everything that this node knows about the members. foca decides who is a member; the roster is synchronised with it
+/// after each call into foca.
 #[derive(Debug)]
 pub(super) struct Roster {
     entries: Entries,
-    /// Metadata of each node, this one included; some may not be members yet.
+    /// Metadata of each node, including this one. Some of these nodes may not be members yet.
     records: LiteMap<NodeId, Arc<Record>>,
-    /// Room that it takes.
+    /// Bytes of the metadata quota in use.
     room: Room,
-    /// Proofs of lives whose metadata has not come.
+    /// Signed proofs of generations whose metadata has not arrived yet.
     proofs: BTreeMap<NodeId, LifeProof>,
-    /// Latest goodbye of each node.
+    /// The latest leave message from each node.
     left: BTreeMap<NodeId, Goodbye>,
-    /// Latest life of each node that an operator has forgotten.
+    /// For each node that an operator has removed with `forget`, the latest generation removed.
     forgotten: BTreeMap<NodeId, LifeNumber>,
     /// Last direct contact with each node.
     heard: BTreeMap<NodeId, Heard>,
-    /// Members whose status may have changed by what the roster itself has learnt.
+    /// Members to re-evaluate at the next refresh, because information held outside foca (such as a leave message) may
+    /// have changed their status.
     outdated: BTreeSet<NodeId>,
-    /// Number of entries that only an audit found to be wrong.
+    /// Number of stale entries that incremental updates missed and a full audit found.
     overlooked: u64,
 }
 
 impl Roster {
-    /// A roster in which only this node will be entered, with what it says of itself.
+    /// Creates an empty roster. The first refresh adds this node, `me`.
     pub(super) fn new(me: NodeId) -> Self {
         Self {
             entries: Entries::new(),
@@ -75,7 +78,7 @@ impl Roster {
         }
     }
 
-    /// Compares the entries of `touched`, and those outdated by the roster, with the engine. `own` is this node's status.
+    /// Synchronises with foca the entries in `touched` and those marked as outdated. `own` is this node's status.
     pub(super) fn refresh(
         &mut self,
         touched: Option<Touched>,
@@ -94,7 +97,8 @@ impl Roster {
         }
     }
 
-    /// Compares every entry with the engine, and counts those that were wrong: none, unless this agent has a defect.
+    /// Synchronises every entry with foca and counts those that were stale. Any stale entry indicates a bug in the
+    /// agent.
     pub(super) fn audit(&mut self, engine: &Engine, own: MemberStatus, now: Instant) -> Refreshed {
         let refreshed = self.refresh_all(engine, own, now);
         if refreshed.differing > 0 {
@@ -120,7 +124,7 @@ impl Roster {
         refreshed
     }
 
-    /// Compares the entries of `ids`, which are sorted.
+    /// Synchronises the entries for `ids` with foca. `ids` must be sorted.
     fn refresh_some(
         &mut self,
         ids: &[NodeId],
@@ -128,12 +132,12 @@ impl Roster {
         own: MemberStatus,
         now: Instant,
     ) -> Refreshed {
-        // A datagram brings news of one or two members, for which this is half the work of a search.
+        // A datagram usually updates one or two members, for which a linear scan costs half as much as a binary search.
         let among =
             |id: &NodeId| if ids.len() <= 4 { ids.contains(id) } else { ids.binary_search(id).is_ok() };
         let seen = self.look_at(among, engine, own, now);
         let mut refreshed = self.enter(&seen);
-        // Only few entries are taken out at a time, so that a search in the list for each is no matter.
+        // Few entries are removed at a time, so a linear search for each is cheap enough.
         if seen.len() < ids.len() {
             let is_gone =
                 |id: &&NodeId| self.entries.contains(id) && !seen.iter().any(|it| it.peer.id == **id);
@@ -143,7 +147,8 @@ impl Roster {
         refreshed
     }
 
-    /// Members that are `among` those asked for, as the engine has them. It also lists former lives of this node.
+    /// Returns the current state of the members selected by `among`, according to foca. Skips this node's earlier
+    /// generations, which foca also lists.
     fn look_at(
         &self,
         among: impl Fn(&NodeId) -> bool,
@@ -170,7 +175,7 @@ impl Roster {
         Sight { peer: *member.id(), status, incarnation: member.incarnation(), since: now }
     }
 
-    /// Enters members as they were seen.
+    /// Inserts or updates the entries for the observed members, and returns what changed.
     fn enter(&mut self, seen: &[Sight]) -> Refreshed {
         let new: Vec<_> = seen.iter().filter(|sight| !self.entries.contains(&sight.peer.id)).collect();
         self.entries.enter_new(&new);
@@ -188,14 +193,14 @@ impl Roster {
         refreshed
     }
 
-    /// Shows a member as degraded, or not.
+    /// Sets or clears a member's degraded flag.
     pub(super) fn set_degraded(&mut self, id: NodeId, degraded: bool) {
         if self.entries.set_degraded(id, degraded) {
             self.note_change(id);
         }
     }
 
-    /// Takes note that a reader would see a member differently now.
+    /// Records a change to a member that is visible to readers of the view.
     fn note_change(&mut self, id: NodeId) {
         let stamp = self.records.get(&id).map(|record| record.stamp());
         self.entries.note_change(id, stamp);
@@ -209,17 +214,19 @@ impl Roster {
         }
     }
 
-    /// Time for which a life has been over; none for one that is in no view, such as a former life of this node.
+    /// Returns how long ago this generation of a member failed or left. Returns zero if it is active or not in the
+    /// view, such as an earlier generation of this node.
     pub(super) fn away_for(&self, life: &Peer, now: Instant) -> Duration {
         self.entries.away_since(life).map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
     }
 
-    /// Takes note that a member has been away for longer than this node knew; says in which life.
+    /// Backdates the time at which a member failed or left to `since`. Returns the member's current generation if the
+    /// time was changed.
     pub(super) fn note_away(&mut self, id: NodeId, since: Instant) -> Option<Peer> {
         self.entries.note_away(id, since)
     }
 
-    /// Drops metadata and goodbyes of strangers once they are many.
+    /// Drops the metadata, proofs and leave messages of non-members once too many have accumulated.
     pub(super) fn bound_hearsay(&mut self) {
         let entries = &self.entries;
         let bound = 2 * entries.len() + HEARSAY;
@@ -233,7 +240,7 @@ impl Roster {
         }
     }
 
-    /// Takes note that a life said goodbye.
+    /// Records a node's leave message.
     pub(super) fn note_left(&mut self, left: Goodbye) {
         let id = left.life().id;
         if !self.has_left(left.life()) {
@@ -242,23 +249,23 @@ impl Roster {
         self.outdated.insert(id);
     }
 
-    /// True if this life of a node, or a later one, said goodbye.
+    /// Returns true if this generation of the node, or a later one, has sent a leave message.
     pub(super) fn has_left(&self, peer: &Peer) -> bool {
         self.left.get(&peer.id).is_some_and(|left| left.life().life() >= peer.life())
     }
 
-    /// Latest goodbyes.
+    /// Returns the latest leave message from each node.
     pub(super) fn left(&self) -> impl Iterator<Item = &Goodbye> {
         self.left.values()
     }
 
-    /// True if the node itself has said that it leads this life.
+    /// Returns true if the node's own signature proves this generation.
     pub(super) fn is_proven(&self, life: &Peer) -> bool {
         self.records.get(&life.id).is_some_and(|record| record.life().proves(life))
             || self.proofs.get(&life.id).is_some_and(|proof| proof.proves(life))
     }
 
-    /// Keeps the proof of a life until the metadata of it comes.
+    /// Stores the signed proof of a generation until that generation's metadata arrives.
     pub(super) fn note_proof(&mut self, life: LifeProof) {
         let known = self.records.get(&life.owner()).map(|record| record.stamp());
         if self.proofs.get(&life.owner()).map(LifeProof::stamp).max(known) < Some(life.stamp()) {
@@ -266,43 +273,43 @@ impl Roster {
         }
     }
 
-    /// Takes note that an operator has forgotten this life of a node, and all before it.
+    /// Records that an operator has removed this generation of a node, and all earlier ones, with `forget`.
     pub(super) fn note_forgotten(&mut self, life: &Peer) {
         let known = self.forgotten.entry(life.id).or_insert(life.life());
         *known = life.life().max(*known);
     }
 
-    /// True if an operator has forgotten this life of a node, or a later one.
+    /// Returns true if an operator has removed this generation of the node, or a later one, with `forget`.
     pub(super) fn is_forgotten(&self, peer: &Peer) -> bool {
         self.forgotten.get(&peer.id).is_some_and(|life| *life >= peer.life())
     }
 
-    /// Takes note of direct contact with a life of a node.
+    /// Records that a message arrived directly from this generation of a node.
     pub(super) fn note_heard(&mut self, life: Peer, now: Instant) {
         self.heard.insert(life.id, Heard { at: now, life });
     }
 
-    /// Last direct contact with a node.
+    /// Returns the last direct contact with a node, if there was any.
     pub(super) fn heard(&self, id: &NodeId) -> Option<Heard> {
         self.heard.get(id).copied()
     }
 
-    /// True if a node was heard after `since`.
+    /// Returns true if a message arrived directly from the node after `since`.
     pub(super) fn was_heard_since(&self, id: &NodeId, since: Instant) -> bool {
         self.heard.get(id).is_some_and(|heard| heard.at > since)
     }
 
-    /// Time of the last contact with anybody; `None` if there was none.
+    /// Returns the time of the last direct contact with any node, or `None` if there was none.
     pub(super) fn last_contact(&self) -> Option<Instant> {
         self.heard.values().map(|heard| heard.at).max()
     }
 
-    /// Time since the last contact with anybody; `None` if there was none.
+    /// Returns the time elapsed since the last direct contact with any node, or `None` if there was none.
     pub(super) fn silence(&self, now: Instant) -> Option<Duration> {
         self.last_contact().map(|at| now.saturating_duration_since(at))
     }
 
-    /// Answers what is known of this life of a node.
+    /// Returns the liveness state of this specific generation of a node.
     pub(super) fn state(&self, peer: &Peer) -> Life {
         let Some(entry) = self.entries.get(&peer.id) else { return Life::Unknown };
         if entry.place.of(peer.id) != *peer {
@@ -317,12 +324,12 @@ impl Roster {
         }
     }
 
-    /// A node in the life in which it is a member.
+    /// Returns the member's current generation and address, or `None` if the node is not a member.
     pub(super) fn peer(&self, id: &NodeId) -> Option<Peer> {
         self.entries.get(id).map(|entry| entry.place.of(*id))
     }
 
-    /// A member's state as the engine has it.
+    /// Returns a member's state in foca's representation.
     pub(super) fn member_state(&self, id: &NodeId) -> Option<MemberState<Peer>> {
         let entry = self.entries.get(id)?;
         let state = match entry.status {
@@ -333,13 +340,14 @@ impl Roster {
         Some(MemberState::new(entry.place.of(*id), entry.incarnation, state))
     }
 
-    /// A member's state as the engine has it, if this life of it is active.
+    /// Returns a member's state in foca's representation, if this generation of it is alive or suspect.
     pub(super) fn active_state(&self, life: &Peer) -> Option<MemberState<Peer>> {
         if self.state(life).is_active() { self.member_state(&life.id) } else { None }
     }
 
-    /// Decides what becomes of an update about another node. For each that the engine is given it looks through all
-    /// members, and most updates in a datagram say no more than is known.
+    /// Decides whether an update about another node is passed to foca, dropped as redundant, or handled as a failure
+    /// declaration. Filtering matters because foca scans all members for each update, and most updates in a datagram
+    /// contain nothing new.
     pub(super) fn fate(&self, update: &MemberState<Peer>) -> Fate {
         let known = self.state(update.id());
         if update.state() == State::Down && known.is_active() {
@@ -352,61 +360,64 @@ impl Roster {
             Life::Suspect { incarnation, .. } => {
                 update.state() == State::Suspect && update.incarnation() == incarnation
             }
-            // Final for a life.
+            // Failed and left are final states for a generation.
             Life::Failed | Life::Left => true,
-            // Comparisons tell of it with the time for which it has been away: it may have been taken off the view here.
+            // This node may already have reaped the member. Anti-entropy sync will report it along with how long it has
+            // been down.
             Life::Unknown => update.state() == State::Down,
             Life::Other => false,
         };
         if repeats { Fate::Drop } else { Fate::Keep }
     }
 
-    /// True if the node is a member, in whichever life.
+    /// Returns true if any generation of the node is a member.
     pub(super) fn knows(&self, id: &NodeId) -> bool {
         self.entries.contains(id)
     }
 
-    /// True if no further member may be taken in.
+    /// Returns true if the member limit has been reached.
     pub(super) fn is_full(&self) -> bool {
         self.room() == 0
     }
 
-    /// Number of members that may still be taken in.
+    /// Returns how many more members fit within the member limit.
     pub(super) fn room(&self) -> usize {
         MAX_MEMBERS.saturating_sub(self.entries.len())
     }
 
-    /// True if this member may be taken in; one that is known always may.
+    /// Returns true if the node is already a member or can be added within the member limit.
     pub(super) fn has_room_for(&self, id: &NodeId) -> bool {
         !self.is_full() || self.knows(id)
     }
 
-    /// The other members that failed and did not say goodbye.
+    /// Returns the other members that have failed, excluding those that left gracefully.
     pub(super) fn failed(&self, me: NodeId) -> impl Iterator<Item = Peer> {
         let failed =
             self.entries.iter().filter(move |(id, entry)| entry.status == MemberStatus::Failed && **id != me);
         failed.map(|(id, entry)| entry.place.of(*id))
     }
 
-    /// Members that have not failed or left, this node included, in the order of their ids.
+    /// Returns the members that are alive or suspect, including this node, in id order.
     pub(super) fn active(&self) -> impl Iterator<Item = Peer> {
         let active = self.entries.iter().filter(|(_, entry)| entry.status.is_active());
         active.map(|(id, entry)| entry.place.of(*id))
     }
 
-    /// Last direct contact with each node.
+    /// Returns the last direct contact with each node.
     pub(super) fn contacts(&self) -> impl Iterator<Item = Heard> {
         self.heard.values().copied()
     }
 
-    /// True if metadata is newer than the node's that is kept here; only this node writes its own.
+    /// Returns true if metadata with this stamp is newer than what is stored for `owner`. Always false for this node,
+    /// which alone writes its own metadata.
     pub(super) fn wants(&self, me: NodeId, owner: NodeId, stamp: Stamp) -> bool {
         owner != me && self.records.get(&owner).is_none_or(|known| known.stamp() < stamp)
     }
 
-    /// Keeps metadata, all of it newer than what is kept. The owners may be about to become members.
+    /// Stores metadata records, as far as the quota allows. Each must be newer than the stored one. Their owners need
+    /// not be members yet.
     pub(super) fn keep(&mut self, mut records: Vec<Arc<Record>>) {
-        // Of two records of one owner the newer comes last, and stays.
+        // Sort so that the newer of two records from the same owner comes last and wins.
         records.sort_unstable_by_key(|record| (record.owner(), record.stamp()));
         records.retain(|record| {
             self.room.try_take(record, self.records.get(&record.owner()).map(|known| &**known))
@@ -424,59 +435,60 @@ impl Roster {
         }
     }
 
-    /// Keeps this node's own metadata.
+    /// Stores this node's own metadata.
     pub(super) fn keep_own(&mut self, record: Arc<Record>) {
         let owner = record.owner();
         self.records.insert(owner, record);
         self.note_change(owner);
     }
 
-    /// Metadata of a node and its stamp.
+    /// Returns a node's metadata record, which includes its version stamp.
     pub(super) fn record(&self, id: &NodeId) -> Option<&Arc<Record>> {
         self.records.get(id)
     }
 
-    /// All metadata, by owner.
+    /// Returns all metadata records, ordered by owner.
     pub(super) fn records(&self) -> impl Iterator<Item = (&NodeId, &Arc<Record>)> {
         self.records.iter()
     }
 
-    /// Digest of all entries: equal for two nodes that show the same.
+    /// Returns the digest of all entries, which is equal on two nodes whose views agree.
     pub(super) fn digest(&self) -> EntryHash {
         self.entries.digest()
     }
 
-    /// Hash of each entry.
+    /// Returns the hash of each member's entry.
     pub(super) fn hashes(&self) -> impl Iterator<Item = (NodeId, EntryHash)> {
         self.entries.iter().map(|(id, entry)| (*id, entry.hash))
     }
 
-    /// Version of the view.
+    /// Returns the view's version, which increases with each visible change.
     pub(super) fn index(&self) -> u64 {
         self.entries.index()
     }
 
-    /// The next member that changed since this last returned `None`.
+    /// Returns the next member with an unreported change, and marks that change as reported.
     pub(super) fn poll_change(&mut self) -> Option<NodeId> {
         self.entries.poll_change()
     }
 
-    /// Number of entries that only an audit found to be wrong.
+    /// Returns the number of stale entries that incremental updates missed and a full audit found.
     pub(super) fn overlooked(&self) -> u64 {
         self.overlooked
     }
 
-    /// Status of a member; `None` for a stranger.
+    /// Returns a member's status, or `None` if the node is not a member.
     pub(super) fn status(&self, id: &NodeId) -> Option<MemberStatus> {
         self.entries.get(id).map(|entry| entry.status)
     }
 
-    /// Status of each member, by id.
+    /// Returns the status of each member, in id order.
     pub(super) fn statuses(&self) -> impl Iterator<Item = (NodeId, MemberStatus)> {
         self.entries.iter().map(|(id, entry)| (*id, entry.status))
     }
 
-    /// A member for readers, without what contact has taught.
+    /// Builds the public description of a member. Leaves last contact, round-trip time, reachability and coordinate
+    /// unset.
     pub(super) fn describe(&self, id: &NodeId) -> Option<Member> {
         let Entry { place, status, degraded, since, .. } = *self.entries.get(id)?;
         let peer = place.of(*id);
@@ -547,7 +559,7 @@ mod tests {
         let mut view = View::of([2, 3]);
         view.apply(MemberState::down(peer(2)));
         view.wait(Duration::from_secs(7));
-        // The engine lists former lives of this node, too, which the view does not show.
+        // foca also lists this node's earlier generations, which are not in the view.
         let told = [peer(1), peer(2)].map(|life| (life.id, view.roster.away_for(&life, view.now)));
         assert_eq!(told, [(peer(1).id, Duration::ZERO), (peer(2).id, Duration::from_secs(7))]);
     }

@@ -1,4 +1,4 @@
-//! Accusers of each member, as far as this node has heard of them: enough to confirm suspicions, and no more.
+//! Tracks which other nodes suspect each member, keeping only as many accusations as are needed to confirm a suspicion.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ const PASSED_ON: usize = CONFIRMATIONS + 1;
 /// evidence.
 const REMEMBERED: usize = 2 * PASSED_ON;
 
-/// Accusations by the accused and the accuser.
+/// Received accusations (reports that a node suspects a member), indexed by suspect and then by accuser.
 #[derive(Debug, Default)]
 pub(super) struct Accusers {
     by_accused: BTreeMap<NodeId, BTreeMap<NodeId, Accusation>>,
@@ -30,18 +30,20 @@ impl Accusers {
         all.filter(move |said| said.accused == *accused && said.incarnation >= incarnation)
     }
 
-    /// Evidence of each accuser of this life, at this incarnation or a later one.
+    /// Returns the evidence from each node that suspects this generation of the member at `incarnation` or later.
     pub(super) fn evidence(&self, accused: &Peer, incarnation: u16) -> Vec<Evidence> {
         self.of(accused, incarnation).map(|said| said.evidence).collect()
     }
 
-    /// True if enough others say the same, or worse, so that one more is of no use.
+    /// Returns true if enough nodes have reported equal or stronger evidence against the member that this accusation is
+    /// redundant.
     pub(super) fn are_enough(&self, said: &Accusation) -> bool {
         let as_bad = |known: &&Accusation| known.evidence >= said.evidence;
         self.of(&said.accused, said.incarnation).filter(as_bad).count() >= PASSED_ON
     }
 
-    /// Remembers an accusation of a member's present life; of each accuser the newest and worst.
+    /// Stores an accusation against a member's current generation. For each accuser, keeps the one with the highest
+    /// incarnation and then the strongest evidence.
     pub(super) fn remember(&mut self, said: Accusation) {
         let weight = |said: &Accusation| (said.incarnation, said.evidence);
         let accusers = self.by_accused.entry(said.accused.id).or_default();

@@ -1,4 +1,5 @@
-//! Messages by which a suspicion becomes known: to the accused, to members that look for themselves, and to all.
+//! Builds the messages that announce a suspicion: to the suspect, to members asked to confirm it, and to the wider
+//! cluster.
 
 use foca::{Member, Message, State};
 use rand::{rngs::StdRng, seq::IteratorRandom as _};
@@ -10,24 +11,24 @@ use crate::gossip::{
     rumours::Rumour,
 };
 
-/// Number of members that are asked to look for themselves: twice the confirmations and one more, since some members are
-/// slow or gone as well.
+/// Number of members asked to confirm a suspicion by probing: twice the required confirmations plus one, since some of
+/// them may be slow or down too.
 const ASKED: usize = 5;
-/// Most members that are told of a crash directly; the rumour tells the rest.
+/// Maximum number of members notified directly of a crash. The rest learn of it through gossip.
 const ANNOUNCED_TO: usize = 64;
 
-/// Ping that tells its target that it is suspected; its answer refutes.
+/// Builds a ping that tells its target that it is suspected. The target's ack carries the refutation.
 pub(super) fn accusing_ping(accused: &Peer, incarnation: u16) -> Draft {
     let suspect = Member::new(*accused, incarnation, State::Suspect);
     Draft { message: Message::Ping(0), updates: vec![suspect], items: vec![] }
 }
 
-/// Tells the accused that it is suspected.
+/// Returns the action that notifies a member that it is suspected.
 pub(super) fn warning(accused: &Peer, incarnation: u16) -> Action {
     Action::Send(*accused, accusing_ping(accused, incarnation))
 }
 
-/// Asks some other members to look for themselves.
+/// Asks a few random members to probe the suspect themselves.
 pub(super) fn ask_others(
     accused: &Peer,
     incarnation: u16,
@@ -41,8 +42,9 @@ pub(super) fn ask_others(
     out.extend(asked.map(|other| Action::Send(other, Draft::item(item.clone()))));
 }
 
-/// Tells members directly that the accused is suspect, or down. Both go to the same ones, which follow this node by their ids: a member
-/// doubts a verdict of which it has heard no suspicion.
+/// Notifies members directly that a member is suspect or down. Both notifications go to the same recipients, those that
+/// follow this node in id order, because a recipient distrusts a failure declaration unless it has seen the suspicion
+/// first.
 pub(super) fn announce(state: &Member<Peer>, facts: &Facts<'_>, out: &mut Vec<Action>) {
     let me = facts.me().id;
     let others = || facts.roster.active().filter(|other| other.id != state.id().id);

@@ -1,4 +1,4 @@
-//! One suspicion that this node follows up: how long the accused has to refute it, and what speaks for the accused.
+//! Tracks a single suspicion: computes its timeout, and decides whether the failure declaration should be postponed.
 
 use std::time::{Duration, Instant};
 
@@ -10,54 +10,60 @@ use crate::gossip::{
     rumours::Evidence,
 };
 
-/// Factor between the wait of an unconfirmed suspicion and that of a confirmed one. Others are asked at once, so that a
-/// dead member's suspicion is confirmed within two waits for an answer; six as in Lifeguard would only add to the case of a
-/// node that nobody answers, which is the one at fault.
+/// Ratio of the unconfirmed suspicion timeout to the confirmed one. Other members are asked to confirm immediately, so
+/// a dead member's suspicion is confirmed within two probe timeouts. Lifeguard's factor of six would only prolong the
+/// suspicions of a node that gets no responses at all, which is itself the faulty one.
 const UNCONFIRMED: u32 = 4;
-/// Number of confirmations for the shortest wait; fewer are needed if fewer members could confirm. Lifeguard's K.
+/// Number of confirmations at which the suspicion timeout reaches its minimum (Lifeguard's K). Fewer are needed if
+/// fewer members are available to confirm.
 pub(super) const CONFIRMATIONS: usize = 2;
-/// Number of times that a verdict is put off because nobody confirms it though others are heard from.
+/// Maximum number of times that a failure declaration is postponed because reachable members do not confirm it, or
+/// because the suspect is still sending messages.
 const PUT_OFF: u32 = 3;
-/// Time for which a node that hears nobody judges nobody: it is cut off or stands still, and the fault is its own. Its
-/// quorum is stale meanwhile, and so not claimed. The outages of Rapid's campaign take 20 s; an operator who looks half a
-/// minute later should see who is missing, for it may be true that all others are gone.
+/// How long a node that receives no messages at all refrains from declaring failures, since it is probably partitioned
+/// or stalled itself. Meanwhile its view is stale and it does not report a quorum. The value exceeds the 20 s outages
+/// in the Rapid paper's experiments, but an operator who looks after half a minute should see which members are
+/// missing, because all the others may really be down.
 const CUT_OFF_JUDGES_AFTER: Duration = Duration::from_secs(25);
 
-/// A suspicion that this node follows up.
+/// An open suspicion of one member.
 #[derive(Debug)]
 pub(super) struct Case {
     pub(super) accused: Peer,
     pub(super) incarnation: u16,
-    /// Time from which on the accused has its time to refute.
+    /// Time at which the suspicion timeout started, or was last restarted.
     pub(super) since: Instant,
-    /// Time at which the accused was last told.
+    /// Time at which the suspect was last notified.
     pub(super) warned: Instant,
     pub(super) evidence: Evidence,
-    /// Set if its host has taken no connection from this node, so that it is not the process alone that stands still.
+    /// Set if a TCP connection to the suspect's host timed out, which indicates a host or network outage rather than
+    /// just a stalled process.
     pub(super) is_unreached: bool,
-    /// Set if it began with the refusal of this node's own probe. One node in a period finds a crash so, and no overload looks like
-    /// it, so that this one can afford to tell everybody.
+    /// Set if the suspicion began when this node's own probe had its connection refused. Only one node per probe period
+    /// detects a crash this way, and overload does not cause refusals, so that node can afford to notify other members
+    /// directly.
     pub(super) is_announced: bool,
     put_off: u32,
-    /// Set if it began with another node's verdict, which is not to be believed before it has run out.
+    /// Set if the suspicion was prompted by another node's failure declaration. That declaration is not applied until
+    /// this suspicion times out.
     pub(super) doubted: bool,
-    /// Set if this node heard nobody when the accused was given its time.
+    /// Set if this node had received no messages for a long time when the suspicion timeout started.
     deaf: bool,
 }
 
-/// Times that a suspicion may take.
+/// The suspicion timeouts for each kind of evidence.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Waits {
-    /// Wait of a confirmed suspicion.
+    /// Timeout for a confirmed suspicion.
     pub(super) confirmed: Duration,
-    /// Wait of a confirmed suspicion if the host is silent, too.
+    /// Timeout for a confirmed suspicion if TCP connections to the host also time out.
     pub(super) unreached: Duration,
-    /// Wait if hosts say that the process is gone.
+    /// Timeout if the host refuses connections, which indicates that the process has exited.
     pub(super) gone: Duration,
 }
 
 impl Case {
-    /// Opens the case of a suspicion.
+    /// Opens a suspicion, starting its timeout now.
     pub(super) fn new(suspect: &Suspect, facts: &Facts<'_>) -> Self {
         let Suspect { accused, incarnation, evidence, source } = *suspect;
         let (since, doubted) = (facts.now, source == Source::Verdict);
@@ -76,14 +82,14 @@ impl Case {
         }
     }
 
-    /// Gives the accused its time from now on.
+    /// Restarts the suspicion timeout.
     pub(super) fn begin(&mut self, facts: &Facts<'_>) {
         (self.since, self.warned, self.is_unreached) = (facts.now, facts.now, false);
         self.deaf = facts.long_silence().is_some();
     }
 
-    /// Time at which the accused has had its time. `confirmers` is the evidence that others found, `others` the number of
-    /// members that could confirm.
+    /// Returns the time at which the suspicion times out. `confirmers` is the evidence reported by other nodes, and
+    /// `others` is the number of members that could confirm.
     pub(super) fn verdict_at(&self, confirmers: &[Evidence], waits: Waits, others: usize) -> Instant {
         self.since + self.wait(confirmers, waits, others)
     }
@@ -93,20 +99,21 @@ impl Case {
         let confirmations = confirmers.len().min(needed);
         let refused = confirmers.iter().filter(|evidence| **evidence == Evidence::Refused).count()
             + usize::from(self.evidence == Evidence::Refused);
-        // One host's word is not enough if another could look: a firewall refuses, too.
+        // One refused connection is not enough if another member could check too: a firewall also refuses connections.
         if refused > needed.min(1) {
             return waits.gone.min(waits.confirmed);
         }
         let (shortest, longest) = (waits.confirmed, waits.confirmed * UNCONFIRMED);
         if confirmations == needed {
-            // A node that nobody confirms cannot tell whose host is cut off.
+            // Without any confirmation, this node cannot tell whether its own host or the suspect's is partitioned.
             return if self.is_unreached && needed > 0 { waits.unreached.min(shortest) } else { shortest };
         }
         let counted = |count: usize| f64::from(u32::try_from(count + 1).unwrap_or(u32::MAX)).ln();
         longest - (longest - shortest).mul_f64(counted(confirmations) / counted(needed))
     }
 
-    /// Time for which this node has heard nobody at all, if that is long and no host has refused it.
+    /// Returns how long this node has received no messages at all, if that is abnormally long and the suspect's host
+    /// has not refused a connection.
     pub(super) fn silence(&self, confirmers: &[Evidence], facts: &Facts<'_>) -> Option<Duration> {
         facts.long_silence().filter(|_| !self.is_refused(confirmers))
     }
@@ -115,7 +122,8 @@ impl Case {
         self.evidence == Evidence::Refused || confirmers.contains(&Evidence::Refused)
     }
 
-    /// True if this node is cut off and its verdict can wait: it hears nobody, though there are others beside the accused.
+    /// Returns true if the failure declaration should wait because this node appears to be isolated: it receives no
+    /// messages, although the cluster has members other than the suspect.
     pub(super) fn is_cut_off(&self, confirmers: &[Evidence], facts: &Facts<'_>) -> bool {
         let may_wait = || match facts.long_silence() {
             Some(silence) => silence < CUT_OFF_JUDGES_AFTER,
@@ -124,14 +132,14 @@ impl Case {
         facts.others() > 1 && !self.is_refused(confirmers) && may_wait()
     }
 
-    /// True if the accused had no time in which this node could have heard it: the node was deaf when that began, or has heard nobody
-    /// since. A moment in which it hears somebody in between does not make it a judge.
+    /// Returns true if this node may have been unable to receive a refutation: it was isolated when the timeout
+    /// started, or has received nothing since. Brief contact after isolation is not enough to declare a failure.
     fn was_unheard(&self, facts: &Facts<'_>) -> bool {
         self.deaf || facts.roster.last_contact().is_some_and(|at| at <= self.since)
     }
 
-    /// True if the verdict would be this node's alone: the accused itself was heard since, or nobody confirms though
-    /// others are there to do so.
+    /// Returns true if only this node would consider the member failed: either the suspect has sent a message since the
+    /// timeout started, or other members are reachable and none confirms.
     pub(super) fn is_unshared(&self, confirmers: &[Evidence], facts: &Facts<'_>) -> bool {
         let Self { accused, since, .. } = self;
         let heard = facts.roster.heard(&accused.id);
@@ -140,7 +148,7 @@ impl Case {
         itself || (confirmers.is_empty() && others.any(|id| facts.roster.was_heard_since(&id, *since)))
     }
 
-    /// Puts the verdict off once more; false if that was done often enough.
+    /// Counts one postponement of the failure declaration. Returns false if the limit has already been reached.
     pub(super) fn try_put_off(&mut self) -> bool {
         let may = self.put_off < PUT_OFF;
         self.put_off += u32::from(may);
@@ -148,14 +156,15 @@ impl Case {
     }
 }
 
-/// Suspects a member against which nothing was heard here, because another node calls it failed. It gets the chance to
-/// refute: another's word alone kills nobody.
+/// Suspects a member that is alive in the local view because another node has declared it failed. This lets the member
+/// refute: a remote declaration alone never marks it as failed.
 pub(in crate::gossip) fn doubt(accused: &Peer, at: u16, facts: &Facts<'_>, out: &mut Vec<Action>) {
-    // The former side of a node that has given way may say so for a while.
+    // After this node has rejoined across a healed partition, its former side may keep sending outdated declarations
+    // for a while.
     if facts.is_settling {
         return;
     }
-    // A member that has refuted a later suspicion has refuted this one.
+    // A higher incarnation means that the member has already refuted this suspicion.
     if let Life::Alive { incarnation } = facts.roster.state(accused)
         && incarnation <= at
         && let Some(accused) = facts.roster.peer(&accused.id)

@@ -1,4 +1,4 @@
-//! Looks at members that others suspect, at their request.
+//! Tracks confirmation probes, which this node runs when another node asks it to check a suspected member.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -7,27 +7,27 @@ use crate::{
     node::NodeId,
 };
 
-/// Upper bound on members looked at at the same time, and on the nodes that are told of one of them.
+/// Maximum number of concurrent confirmation probes, and of requesters remembered for each.
 const MAX_CHECKS: usize = 64;
 
-/// A look at one member.
+/// A confirmation probe of one suspected member.
 #[derive(Debug)]
 pub(super) struct Check {
     pub(super) accused: Peer,
     pub(super) since: Instant,
-    /// Nodes that asked.
+    /// Nodes that requested the probe and will receive its result.
     pub(super) askers: Vec<Peer>,
 }
 
-/// Looks under way.
+/// The confirmation probes in progress.
 #[derive(Debug, Default)]
 pub(super) struct Checks {
     running: BTreeMap<NodeId, Check>,
 }
 
 impl Checks {
-    /// Begins a look, or adds a node to those that are told of the one under way. Returns whether it began: not if too
-    /// many are under way.
+    /// Starts a confirmation probe, or adds `asker` to the requesters of one already in progress. Returns true only if
+    /// a new probe was started; none is started once the concurrency limit is reached.
     pub(super) fn try_begin(&mut self, accused: Peer, asker: Peer, now: Instant) -> bool {
         if let Some(check) = self.running.get_mut(&accused.id) {
             check.askers.push(asker);
@@ -41,12 +41,12 @@ impl Checks {
         may
     }
 
-    /// True if a member was heard since the look at it began.
+    /// Returns true if a message from the member has arrived since its confirmation probe started.
     pub(super) fn is_answered(&self, id: &NodeId, roster: &Roster) -> bool {
         roster.heard(id).zip(self.running.get(id)).is_some_and(|(heard, check)| heard.at >= check.since)
     }
 
-    /// Ends the look at a member.
+    /// Removes and returns a member's confirmation probe.
     pub(super) fn end(&mut self, id: &NodeId) -> Option<Check> {
         self.running.remove(id)
     }

@@ -1,28 +1,29 @@
-//! Health of this node itself: a slow or deaf node must doubt itself before it accuses others. It is Lifeguard's local
-//! health multiplier (Dadgar, Phillips and Currey, DSN 2018).
+//! Lifeguard's local health multiplier (Dadgar, Phillips and Currey, DSN 2018). A node that is slow or is missing
+//! messages lengthens its own timeouts, so that it does not wrongly suspect healthy members.
 
 use std::time::Duration;
 
-/// The worst score; a probe then takes eight times as long. The paper and memberlist agree on it.
+/// The worst health score, at which a probe takes eight times as long. The Lifeguard paper and memberlist use the same
+/// limit.
 const WORST: u32 = 7;
 
-/// Score of this node: zero if it is well, growing with every sign that it is not.
+/// This node's health score: zero when healthy, and higher with each sign of a local problem.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Health(u32);
 
 impl Health {
-    /// Improves the score: a probe was answered in time.
+    /// Improves the score by one, after a probe was answered in time.
     pub(super) fn improve(&mut self) {
         self.0 = self.0.saturating_sub(1);
     }
 
-    /// Worsens the score by a number of signs that the fault is here: a probe failed though its helpers were silent too,
-    /// this node was accused, or a timer fired late.
+    /// Worsens the score by `signs`, the number of indications of a local problem: a failed probe with missing nacks, a
+    /// suspicion against this node, or a timer that fired late.
     pub(super) fn worsen(&mut self, signs: u32) {
         self.0 = self.0.saturating_add(signs).min(WORST);
     }
 
-    /// Time that something takes here which takes `wait` on a node that is well.
+    /// Scales the timeout `wait` by the health score. A healthy node gets `wait` unchanged.
     pub(super) fn stretch(self, wait: Duration) -> Duration {
         wait * (self.0 + 1)
     }

@@ -1,5 +1,5 @@
-//! The probe under way, and what probes have taught: round trips, the wait that follows from them, and the way by which
-//! each member answers.
+//! Tracks the current probe and the statistics from earlier ones: round-trip times, the timeout derived from them, and
+//! the path by which each member responds.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -26,94 +26,95 @@ use crate::{
     node::NodeId,
 };
 
-/// Number of members that are asked to ping one that has not answered, as in SWIM.
+/// Number of members asked to probe an unresponsive target indirectly, as in SWIM.
 const HELPERS: usize = 3;
-/// Number of round trips remembered; the greatest but one of them is their 99th percentile.
+/// Number of round-trip times kept. The second largest of them approximates the 99th percentile.
 const REMEMBERED_ROUND_TRIPS: usize = 128;
-/// Number of round trips below which they say nothing about a percentile, or about loss.
+/// Minimum number of probes needed to estimate a round-trip percentile, or to conclude that packet loss has stopped.
 const ENOUGH: usize = 32;
-/// Delay of a process of which nothing is wrong: scheduling in virtual machines.
+/// Allowance in the probe timeout for the scheduling delay of a healthy process in a virtual machine.
 const SLACK: Duration = Duration::from_millis(60);
-/// Delay that is borne before a member is asked otherwise, where a wrong guess costs a stream and no more.
+/// Allowance for delay before a probe is retried over TCP and indirectly. It is small because a premature retry only
+/// costs a connection.
 const HASTE: Duration = Duration::from_millis(10);
-/// Upper bound on relayed probes remembered; each is forgotten after a fraction of a probe period.
+/// Maximum number of answered indirect probes remembered. Each is needed only for a fraction of a probe period.
 const REMEMBERED_RELAYS: usize = 128;
-/// Share of the wait for an answer after which a helper says that it had none, so that this arrives in time.
+/// Fraction of the probe timeout after which an indirect prober sends its nack, so that the nack arrives in time.
 const NACK_AFTER: f64 = 0.8;
-/// Weight of a new round trip in a member's smoothed one, as in TCP (RFC 6298).
+/// Weight of a new sample in a member's smoothed round-trip time, as in TCP (RFC 6298).
 const GAIN: f64 = 0.125;
 
-/// One probe.
+/// The state of one probe sent by this node.
 #[derive(Debug)]
 struct Probe {
     target: Peer,
-    /// Its incarnation when it was pinged.
+    /// The target's incarnation when the ping was sent.
     incarnation: u16,
     number: u8,
     sent: Instant,
-    /// The ping, to be sent again over a stream.
+    /// The encoded ping, kept for a retry over TCP.
     ping: Bytes,
     answered: Option<Reach>,
-    /// Number of members that were asked to help.
+    /// Number of members asked to probe the target indirectly.
     helpers: u32,
-    /// Number of helpers that said that they had no answer either.
+    /// Number of indirect probers that reported no response from the target.
     nacks: u32,
 }
 
-/// The way to a member, as far as it is known.
+/// Measurements of the network path to a member.
 #[derive(Debug, Clone, Copy, Default)]
 pub(in crate::gossip) struct Way {
-    /// Smoothed round trip of datagrams.
+    /// Smoothed round-trip time of UDP probes.
     pub(in crate::gossip) rtt: Option<Duration>,
-    /// Way by which the last probe was answered.
+    /// Path by which the last probe was answered: UDP, TCP or indirectly.
     pub(in crate::gossip) reach: Option<Reach>,
 }
 
-/// The probe under way, and what probes have taught.
+/// The current probe, and statistics from earlier probes.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
     current: Option<Probe>,
-    /// Last round trips, the newest first.
+    /// Recent round-trip times, newest first.
     recent: VecDeque<Duration>,
-    /// The 99th percentile of these.
+    /// The 99th percentile of the recent round-trip times.
     percentile: Duration,
     ways: BTreeMap<NodeId, Way>,
-    /// Number of probes that datagrams have yet to answer until the last loss is forgotten.
+    /// Number of further probes that must be answered over UDP before the network counts as loss-free again.
     wary_for: usize,
-    /// Probes of others that this node helped with and that were answered.
+    /// Indirect probes, run for other nodes, that the target has answered and that therefore need no nack.
     relayed: BTreeSet<Relayed>,
 }
 
-/// A probe of another node, by its target and its number.
+/// An indirect probe run for another node, identified by its target and probe number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Relayed {
     target: NodeId,
     number: u8,
 }
 
-/// End of a probe.
+/// The result of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// It was answered in time.
+    /// The target responded in time.
     Answered,
-    /// Nobody brought an answer.
+    /// No response arrived, either directly or indirectly.
     Failed {
-        /// Number of helpers that did not even say that they had none; `None` if nobody was asked to help.
+        /// Number of indirect probers that did not even send a nack; `None` if no indirect probe was requested.
         silent_helpers: Option<u32>,
     },
 }
 
-/// Transport by which a message came.
+/// The transport over which a message arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::gossip) enum Transport {
-    /// By itself.
+    /// A UDP datagram.
     Datagram,
-    /// As an answer, or a request to be answered, over a stream.
+    /// A request or response on a TCP stream.
     Stream,
 }
 
 impl Probes {
-    /// Takes note of a message of the engine that is about to be sent.
+    /// Starts tracking a new probe if the message that foca is about to send is a ping.
     pub(super) fn note_sent(&mut self, sent: &Sent, roster: &Roster, now: Instant) {
         if let Message::Ping(number) = sent.header.message {
             let ping = Bytes::copy_from_slice(&sent.bytes);
@@ -132,7 +133,7 @@ impl Probes {
         }
     }
 
-    /// Takes note of an answer; the first datagram tells the round trip, which is returned.
+    /// Records a message if it acknowledges the current probe. Returns the round-trip time for the first UDP ack only.
     pub(super) fn note_answer(
         &mut self,
         header: &Header<Peer>,
@@ -173,14 +174,14 @@ impl Probes {
         (_, self.percentile) = self.recent.iter().fold((Duration::ZERO, Duration::ZERO), greatest_two);
     }
 
-    /// A helper said that it had no answer.
+    /// Counts a nack from an indirect prober, if it belongs to the current probe.
     pub(super) fn note_nack(&mut self, number: u8) {
         if let Some(probe) = self.current.as_mut().filter(|probe| probe.number == number) {
             probe.nacks += 1;
         }
     }
 
-    /// Target and time of the probe under way, if it is still without an answer.
+    /// Returns the target and send time of the current probe, if it is still unanswered.
     pub(super) fn open(&self) -> Option<(Peer, Instant)> {
         self.unanswered().map(|probe| (probe.target, probe.sent))
     }
@@ -189,26 +190,27 @@ impl Probes {
         self.current.as_ref().filter(|probe| probe.answered.is_none())
     }
 
-    /// The target of the probe under way and its incarnation, if it has not answered, and has refuted nothing since.
+    /// Returns the current probe's target and incarnation, if the target has neither responded nor refuted a suspicion
+    /// since the ping.
     pub(super) fn silent(&self, facts: &Facts<'_>) -> Option<(Peer, u16)> {
         let probe = self.unanswered()?;
         let known = facts.roster.active_state(&probe.target)?;
         (known.incarnation() == probe.incarnation).then_some((probe.target, probe.incarnation))
     }
 
-    /// Target and time of the probe under way, if it has its answer.
+    /// Returns the target and send time of the current probe, if it has been answered.
     pub(super) fn reached(&self) -> Option<(NodeId, Instant)> {
         let probe = self.current.as_ref().filter(|probe| probe.answered.is_some())?;
         Some((probe.target.id, probe.sent))
     }
 
-    /// Takes note that nothing reaches a member.
+    /// Records that a member cannot be reached by any path.
     pub(super) fn note_unreached(&mut self, id: NodeId) {
         self.ways.entry(id).or_default().reach = None;
     }
 
-    /// Asks the target that has not answered once more, and some others to ask it, too. By a stream, lost datagrams accuse nobody, and a
-    /// host that refuses it says that the process is gone.
+    /// Retries an unanswered probe over TCP, and asks other members to probe the target indirectly. The TCP retry keeps
+    /// UDP loss from causing a suspicion, and a refused connection shows that the process has exited.
     pub(super) fn ask_otherwise(&mut self, facts: &Facts<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
         let Some(probe) = self.current.as_mut().filter(|probe| probe.answered.is_none()) else { return };
         let target = probe.target;
@@ -222,7 +224,8 @@ impl Probes {
         }
     }
 
-    /// Helps another node with its probe: if no answer comes in time, that node is told that its helper at least is there.
+    /// Tracks an indirect probe run for another node. Schedules a nack, which shows the requester that this node is
+    /// reachable even if the target does not respond.
     pub(super) fn relay(&mut self, header: &Header<Peer>, timing: &Timing, out: &mut Vec<Action>) {
         if let Message::PingReq { target, probe_number: number } = header.message {
             let wait = self.wait(timing).mul_f64(NACK_AFTER);
@@ -238,14 +241,14 @@ impl Probes {
         }
     }
 
-    /// Tells the node that asked for help that no answer came, unless one did.
+    /// Sends a nack to the node that requested an indirect probe, unless the target has responded.
     pub(super) fn tell_nack(&mut self, asker: Peer, target: NodeId, number: u8, out: &mut Vec<Action>) {
         if !self.relayed.remove(&Relayed { target, number }) {
             out.push(Action::Send(asker, Draft::item(Rumour::Nack(number).encode())));
         }
     }
 
-    /// Ends the probe under way.
+    /// Ends the current probe, if there is one, and returns its result.
     pub(super) fn end(&mut self) -> Option<Outcome> {
         let probe = self.current.take()?;
         if let Some(reach) = probe.answered {
@@ -256,8 +259,8 @@ impl Probes {
         Some(Outcome::Failed { silent_helpers: silent })
     }
 
-    /// Time that an answer may take: the profile's until enough round trips are known, then what 99 of 100 of them took,
-    /// and some slack.
+    /// Returns the probe response timeout: the timing profile's value until enough round trips have been measured, then
+    /// their 99th percentile plus a scheduling allowance.
     pub(super) fn wait(&self, timing: &Timing) -> Duration {
         if self.recent.len() < ENOUGH {
             return timing.probe_rtt;
@@ -265,21 +268,23 @@ impl Probes {
         (self.percentile + SLACK).min(timing.probe_rtt * 8)
     }
 
-    /// Time after which a member that has not answered is asked otherwise. That accuses nobody, and tells at once if its process is gone.
+    /// Returns the delay before an unanswered probe is retried over TCP and indirectly. It can be short, because a
+    /// retry raises no suspicion by itself and quickly reveals whether the process has exited.
     fn wait_to_ask_otherwise(&self, timing: &Timing) -> Duration {
         let usual =
             if self.recent.len() < ENOUGH { timing.probe_rtt / 3 } else { self.percentile * 2 + HASTE };
         usual.min(self.wait(timing))
     }
 
-    /// The wait for a timer that the engine wants after `wait`, by the round trips and by this node's health.
+    /// Returns the actual delay for a timer that foca requested after `wait`, adjusted for measured round-trip times
+    /// and local health.
     pub(super) fn pace(&self, timer: &Timer<Peer>, wait: Duration, health: Health, timing: &Timing) -> Wait {
         match timer {
             Timer::SendIndirectProbe { .. } => {
                 Wait::Exactly(health.stretch(self.wait_to_ask_otherwise(timing)))
             }
             Timer::ProbeRandomMember(_) if !wait.is_zero() => {
-                // The indirect stage takes two more waits.
+                // Leave room for the direct probe's timeout and two more for the indirect probe.
                 let period = timing.probe_period.max(self.wait(timing) * 3);
                 Wait::About(health.stretch(period))
             }
@@ -292,17 +297,17 @@ impl Probes {
         }
     }
 
-    /// True if one of the latest probes was answered, but not by a datagram.
+    /// Returns true if a recent probe was answered only over TCP or indirectly, which indicates UDP loss.
     pub(super) fn sees_loss(&self) -> bool {
         self.wary_for > 0
     }
 
-    /// The way to a member.
+    /// Returns a member's round-trip time and the path by which it last answered a probe.
     pub(super) fn way(&self, id: &NodeId) -> Way {
         self.ways.get(id).copied().unwrap_or_default()
     }
 
-    /// Forgets the ways to nodes that are no longer known.
+    /// Drops the path measurements of nodes that are no longer known.
     pub(super) fn retain(&mut self, known: impl Fn(&NodeId) -> bool) {
         self.ways.retain(|id, _| known(id));
     }
@@ -318,7 +323,7 @@ mod tests {
         Peer::new(id, ([10, 0, 0, last], 7946).into(), Epoch(1), 0)
     }
 
-    /// The ping of this number to member 1.
+    /// Builds a ping to member 1 with the given probe number.
     fn ping(number: u8) -> Sent {
         let header = Header { dst: peer(1), ..header(9, Message::Ping(number)) };
         Sent { to: peer(1), header, bytes: b"ping".to_vec(), refutes: false }

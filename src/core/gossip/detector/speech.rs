@@ -1,5 +1,6 @@
-//! Members that speak but cannot be reached: what they send arrives, and nothing that is sent to the address they give does. That is
-//! a wrong address or a closed port, no failure: the member stays as it is, and one line says so until it is reached again.
+//! Detects one-way connectivity: a member's messages arrive, but nothing sent to its advertised address reaches it.
+//! This indicates a wrong address or a closed port rather than a failure, so the member keeps its status. One warning
+//! is logged per episode.
 
 use std::{
     collections::BTreeMap,
@@ -12,17 +13,18 @@ use crate::{
     node::NodeId,
 };
 
-/// Number of probes in a row that were not answered while the member spoke, from which on it counts as unreachable.
+/// Number of consecutive probes that a member must miss, while its own messages still arrive, to count as unreachable.
 const PROBES: u32 = 3;
 
-/// The members that were heard while nothing reached them.
+/// Counts of consecutive missed probes for members whose own messages still arrive.
 #[derive(Debug, Default)]
 pub(super) struct Speech {
     unreached: BTreeMap<NodeId, u32>,
 }
 
 impl Speech {
-    /// The member that has not answered the probe under way, and has spoken meanwhile.
+    /// Returns the current probe's target if it missed the probe but is still sending messages. Logs when a member
+    /// becomes unreachable or reachable again.
     pub(super) fn answer(&mut self, probes: &mut Probes, facts: &Facts<'_>) -> Option<NodeId> {
         if let Some((id, _)) = probes.reached()
             && self.note_reached(&id)
@@ -45,8 +47,9 @@ impl Speech {
         Some(target.id)
     }
 
-    /// True if a member that did not answer a probe sent at `sent` has spoken since. One of which it is known that it speaks and
-    /// cannot be reached has longer: in a large cluster each hears it seldom.
+    /// Returns true if a message from the target has arrived since the probe was sent at `sent`. For a member already
+    /// known to be unreachable, somewhat older messages count too, because in a large cluster each node rarely hears
+    /// from it.
     pub(super) fn has_spoken(&self, target: &Peer, sent: Instant, facts: &Facts<'_>) -> bool {
         let window = if self.is_unreachable(&target.id) {
             self.window(facts.size(), facts.timing)
@@ -57,24 +60,26 @@ impl Speech {
         heard.is_some_and(|heard| heard.life == *target && heard.at + window > sent)
     }
 
-    /// Time in which a member of a cluster of this size probes each other one, twice over.
+    /// Returns the time in which a node probes every other member twice, in a cluster of `size` members.
     fn window(&self, size: usize, timing: &Timing) -> Duration {
         timing.probe_period * 2 * u32::try_from(size.max(2)).unwrap_or(u32::MAX)
     }
 
-    /// Takes note that a probe was answered by nothing but the member's own speech. Returns whether that is to be told.
+    /// Counts a missed probe for a member whose own messages still arrive. Returns true when the count reaches the
+    /// threshold, so that a warning is logged once.
     pub(super) fn note_unreached(&mut self, id: NodeId) -> bool {
         let probes = self.unreached.entry(id).or_default();
         *probes = probes.saturating_add(1);
         *probes == PROBES
     }
 
-    /// Takes note that a member answers. Returns whether that is to be told.
+    /// Records that a member answered a probe. Returns true if it counted as unreachable until now, so that the
+    /// recovery is logged.
     pub(super) fn note_reached(&mut self, id: &NodeId) -> bool {
         self.unreached.remove(id).is_some_and(|probes| probes >= PROBES)
     }
 
-    /// True if a member speaks and cannot be reached.
+    /// Returns true if a member's messages arrive but it has repeatedly missed probes (one-way connectivity).
     pub(super) fn is_unreachable(&self, id: &NodeId) -> bool {
         self.unreached.get(id).is_some_and(|probes| *probes >= PROBES)
     }

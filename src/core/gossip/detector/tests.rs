@@ -1,4 +1,4 @@
-//! The failure detector alone: an input, and the exact actions that follow.
+//! Unit tests for the failure detector: each supplies an input and checks the exact actions that result.
 
 use foca::{Member, Message};
 use rand::SeedableRng as _;
@@ -6,7 +6,7 @@ use rand::SeedableRng as _;
 use super::*;
 use crate::gossip::fixture::{View, peer};
 
-/// Evidence of this node's own against member `number`.
+/// Builds a suspicion of member `number`, raised by this node's own probe.
 fn suspicion(number: u8, evidence: Evidence) -> Suspect {
     Suspect { accused: peer(number), incarnation: 0, evidence, source: Source::Probe }
 }
@@ -15,7 +15,7 @@ fn accusation(from: u8, accused: u8, evidence: Evidence) -> Accusation {
     Accusation { from: peer(from).id, accused: peer(accused), incarnation: 0, evidence }
 }
 
-/// Actions as text without the bytes of items, one a line.
+/// Formats each action as one line of text, omitting payload bytes.
 fn told(out: &[Action]) -> Vec<String> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "all others are told as they are")]
     let line = |action: &Action| match action {
@@ -38,7 +38,7 @@ fn told(out: &[Action]) -> Vec<String> {
     out.iter().map(line).collect()
 }
 
-/// A detector with an open case against member 2.
+/// Returns a detector with an open suspicion of member 2.
 fn with_case(view: &mut View) -> Detector {
     let mut detector = Detector::default();
     view.suspect(2, 0);
@@ -130,7 +130,8 @@ fn a_suspicion_that_was_refuted_is_dropped_and_never_reaches_the_engine() {
     assert!(!detector.add_evidence(&late, &view.facts(), &mut out), "the case is closed");
 }
 
-/// In a siege a host threw away the one datagram by which it would have known, and was called failed four seconds later.
+/// A flooded host may drop a single notification. Without repeats it would never refute, and would be declared failed
+/// four seconds later.
 #[test]
 fn an_accused_is_told_again_and_again_until_its_verdict() {
     let mut view = View::of([2, 3, 4]);
@@ -187,7 +188,8 @@ fn a_node_that_hears_nobody_judges_nobody_for_a_while_and_then_as_one_that_may_b
     assert_eq!(review(&mut detector, &mut view), ["condemn, CutOff"]);
 }
 
-/// A member that stands still for eight seconds, runs for a millisecond and stands still again called healthy ones failed after it.
+/// A node that stalls for eight seconds, runs for a millisecond and stalls again must not declare healthy members
+/// failed afterwards.
 #[test]
 fn a_moment_in_which_a_deaf_node_hears_somebody_does_not_make_it_a_judge() {
     let mut view = View::of([2, 3, 4]);
@@ -297,7 +299,8 @@ fn a_node_refutes_what_is_said_against_it_and_keeps_nothing_said_against_strange
     assert_eq!(detector.accusers.len(), 1);
 }
 
-/// By invented accusers, of ever later incarnations and lives, and against members that never were.
+/// Sends accusations from invented nodes, with ever higher incarnations and generations, and against members that do
+/// not exist.
 #[test]
 fn a_hostile_member_cannot_make_a_node_remember_ever_more_words_against_others() {
     let view = View::of([2]);

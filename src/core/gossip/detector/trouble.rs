@@ -1,5 +1,5 @@
-//! Members that come and go: suspected again and again, or called failed and back a moment later. They are shown as
-//! degraded, and get more patience, so that they do not flap.
+//! Detects flapping members: those that are suspected repeatedly, or return shortly after being declared failed. They
+//! are shown as degraded, and false failures earn them a longer suspicion timeout to damp the flapping.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -8,42 +8,48 @@ use std::{
 
 use crate::{gossip::roster::Change, membership::MemberStatus, node::NodeId};
 
-/// Number of points within `WITHIN` that makes a member degraded.
+/// Number of penalty points within the `WITHIN` window at which a member is marked as degraded.
 const DEGRADED: usize = 3 * DISTURBANCE;
-/// Points for a disturbance that this node saw. A process that is stopped for two seconds of every two and a quarter has
-/// four to five in ten seconds; lost packets alone bring one now and then. A suspicion that was refuted without this node
-/// having heard of it counts one point: with one, three or four of them to a disturbance, a member that can hardly speak
-/// is marked by all of ten after some 2.4, 4.2 and 5 s, and healthy ones in 45, 8 and 4 % of the time while a
-/// quarter of everybody's packets is lost.
+/// Penalty points for a disturbance (a suspicion, failure or return from failure) that this node observed. A process
+/// that is paused for 2 s out of every 2.25 s causes four or five disturbances in ten seconds; packet loss alone causes
+/// only an occasional one.
+///
+/// A suspicion that was refuted before this node learnt of it scores one point. With a disturbance worth 1, 3 or 4
+/// points, all ten nodes of a cluster mark a barely responsive member as degraded after about 2.4, 4.2 or 5 s, and at
+/// 25 % packet loss healthy members are marked 45, 8 or 4 % of the time.
 const DISTURBANCE: usize = 4;
-/// Time in which points are counted, and for which a member counts as degraded after the last one.
+/// Window over which penalty points are counted. It is also how long a member stays degraded after its last
+/// disturbance.
 const WITHIN: Duration = Duration::from_secs(15);
-/// Time for which a member that was wrongly called failed keeps its additional patience, counted from when it last was, or
-/// would have been without the patience. It is longer than the 40 s in which the outages of Rapid's campaign repeat
-/// themselves; a minute without an outage is peace, and a member that dies after it is missed as soon as any other.
+/// How long a member keeps its extended suspicion timeout after it was wrongly declared failed, or would have been
+/// without the extension. This exceeds the 40 s cycle of outages in the Rapid paper's experiments. After a minute
+/// without an outage, the member's failure is detected as quickly as any other's.
 const REMEMBERED: Duration = Duration::from_secs(60);
-/// Suspicion timeout factor after one false failure: three times the shortest suspicion is longer than the two seconds for
-/// which half-dead machines and overloaded processes commonly hang.
+/// Suspicion timeout multiplier after one false failure. Three times the minimum timeout exceeds the two seconds for
+/// which failing machines and overloaded processes commonly hang.
 const PATIENCE: u32 = 3;
-/// Number of false failures within `REMEMBERED` from which on `MOST_PATIENCE` applies.
+/// Number of false failures, each within `REMEMBERED` of the last, at which the largest suspicion timeout multiplier
+/// (`MOST_PATIENCE`) applies.
 const OFTEN: u32 = 2;
-/// Suspicion timeout factor from then on: longer than 20 s for a dozen members, the outages of Rapid's campaign. The
-/// member is shown as suspect meanwhile, and a host that refuses ends it at once.
+/// Suspicion timeout multiplier after repeated false failures. With a dozen members, the timeout then exceeds the 20 s
+/// outages in the Rapid paper's experiments. The member is shown as suspect meanwhile, and refused connections still
+/// end the suspicion quickly.
 const MOST_PATIENCE: u32 = 30;
 
 #[derive(Debug, Default)]
 struct History {
-    /// Time of each point, the newest first.
+    /// Time of each penalty point, newest first.
     points: VecDeque<Instant>,
     degraded_until: Option<Instant>,
-    /// Time at which it was last wrongly called failed, or spared that by its patience.
+    /// Time at which the member last returned from a false failure, or avoided one only through its extended timeout.
     returned: Option<Instant>,
-    /// Number of times that it was wrongly called failed since it last was at peace.
+    /// Number of false failures since the member last had the normal suspicion timeout.
     returns: u32,
 }
 
 impl History {
-    /// Counts a disturbance. Once a member is degraded, each one prolongs that: of a large cluster each sees only some.
+    /// Adds the penalty points for one disturbance. If the member is already degraded, any disturbance extends that
+    /// period, because in a large cluster each node observes only some of them.
     fn disturb(&mut self, now: Instant) {
         self.count(DISTURBANCE, now);
         if self.degraded_until.is_some_and(|until| now < until) {
@@ -63,15 +69,16 @@ impl History {
     }
 }
 
-/// Disturbances of members of late.
+/// The recent flapping history of each member.
 #[derive(Debug, Default)]
 pub(super) struct Trouble {
     members: BTreeMap<NodeId, History>,
 }
 
 impl Trouble {
-    /// Takes note of a change of a member. `confirmed` is the suspicion timeout of a member of whom two more confirmed a
-    /// suspicion. Returns until when it counts as degraded, if it does and this may have prolonged it.
+    /// Records a change in a member's state. `confirmed` is the timeout of a suspicion that two other members have
+    /// confirmed. Returns the time until which the member is degraded, if this change may have started or extended that
+    /// period.
     pub(super) fn note_change(
         &mut self,
         change: &Change,
@@ -97,8 +104,9 @@ impl Trouble {
         if disturbed || late || unseen > 0 { self.degraded_until(id, now) } else { None }
     }
 
-    /// Takes note of a change of status within one start of a process. `renewed` says that it has renewed itself, which
-    /// it does after it was called failed, even if that was not heard of here. Returns whether it is a disturbance.
+    /// Records a status change within one run of a member's process, and returns true if it counts as flapping.
+    /// `renewed` means that the member has started a new generation, which implies that it was declared failed even if
+    /// this node never saw the declaration.
     fn note_status(
         &mut self,
         id: NodeId,
@@ -126,9 +134,9 @@ impl Trouble {
         true
     }
 
-    /// Takes note that a member refuted a suspicion so late that with two more who confirmed it would have been called
-    /// failed. That is a disturbance of its own, and its patience lasts as long as it goes on like this. A member that
-    /// refutes in time, as it does if packets are lost now and then, does not earn any.
+    /// Records a refutation so late that the member would have been declared failed had two others confirmed the
+    /// suspicion. This counts as a separate disturbance and keeps an extended suspicion timeout in effect. Timely
+    /// refutations, which are typical of occasional packet loss, do not extend the timeout.
     fn note_late(&mut self, id: NodeId, now: Instant) {
         let patient = self.patience(id, now) > 1;
         let history = self.members.entry(id).or_default();
@@ -138,19 +146,19 @@ impl Trouble {
         }
     }
 
-    /// Takes note of suspicions that a member refuted without this node having heard of them. Their times are not known,
-    /// so that they alone do not make it degraded.
+    /// Adds penalty points for suspicions that a member refuted before this node learnt of them. Their times are
+    /// unknown, so one batch is capped below the threshold for degraded.
     fn note_unseen(&mut self, id: NodeId, suspicions: u16, now: Instant) {
         let points = usize::from(suspicions).min(DEGRADED - 1);
         self.members.entry(id).or_default().count(points, now);
     }
 
-    /// End of the time for which a member counts as degraded, if it does.
+    /// Returns the time until which a member is degraded, or `None` if it is not degraded.
     pub(super) fn degraded_until(&self, id: NodeId, now: Instant) -> Option<Instant> {
         self.members.get(&id)?.degraded_until.filter(|until| *until > now)
     }
 
-    /// Suspicion timeout factor of a member.
+    /// Returns a member's suspicion timeout multiplier: 1 unless it was recently declared failed by mistake.
     pub(super) fn patience(&self, id: NodeId, now: Instant) -> u32 {
         let Some(history) = self.members.get(&id) else { return 1 };
         match history.returned {
@@ -166,9 +174,9 @@ impl Trouble {
     }
 }
 
-/// Number of suspicions that one life has refuted between two sights of it without having been seen suspected. Of a large
-/// cluster each member hears of few before they are refuted; but a life counts its refutations, and that count is in all
-/// that it says.
+/// Returns the number of suspicions that a member refuted between two observations without this node seeing them. In a
+/// large cluster most suspicions are refuted before they reach a given node, but each refutation increments the
+/// incarnation, which the member includes in every message.
 fn refuted_unseen(Change { before, after }: &Change) -> u16 {
     use MemberStatus::{Alive, Suspect};
     let refuted = after.incarnation.saturating_sub(before.incarnation);

@@ -1,10 +1,11 @@
-//! The turns in which members are probed. If each node drew whom it probes, a member would be probed by several at one moment and by
-//! nobody for a second after that. Here each node begins with the member behind it, in the order of their ids, and goes on to the next
-//! with the time of day: of nodes whose clocks agree, exactly one probes a member in each period. Clocks that differ cost no
-//! more than dice would.
+//! Schedules which member to probe in each period. With random targets, a member may be probed by several nodes at once
+//! and then by none for a second. Instead, each node starts with its successor in id order and advances by one member
+//! per period of wall-clock time. If clocks agree, exactly one node probes each member in each period; with clock skew,
+//! the result is no worse than random selection.
 //!
-//! A node that is probed begins its own probe of that period at once, and has woken up once for both. So the probes of a period run
-//! through the cluster within a moment, and from one probe of a member to the next it is one period.
+//! A node that receives a probe starts its own probe for that period immediately, so that one wake-up serves both. A
+//! period's probes therefore pass through the cluster almost at once, and successive probes of a member are one period
+//! apart.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,7 @@ use crate::gossip::{
     peer::Peer,
 };
 
-/// The member whose turn it is for this node now; `None` if there is no other.
+/// Returns the member that this node should probe in the current period, or `None` if it is alone.
 pub(in crate::gossip) fn turn(facts: &Facts<'_>) -> Option<Peer> {
     let me = facts.me().id;
     let others = || facts.roster.active().filter(|other| other.id != me);
@@ -23,39 +24,42 @@ pub(in crate::gossip) fn turn(facts: &Facts<'_>) -> Option<Peer> {
     others().nth(place(before, period(facts, facts.now), count)?)
 }
 
-/// The place among the others, by their ids, of the one whose turn it is for a node with so many of them before it.
+/// Returns the index of the probe target among the other members, sorted by id. `before` is the number of members whose
+/// id is lower than this node's.
 fn place(before: usize, period: u128, others: usize) -> Option<usize> {
     let passed = period.checked_rem(u128::try_from(others).ok()?)?;
     Some((before + usize::try_from(passed).ok()?) % others)
 }
 
-/// The number of the period at this time.
+/// Returns the number of whole probe periods between the Unix epoch and `at`.
 fn period(facts: &Facts<'_>, at: Instant) -> u128 {
     facts.horizon.since_1970(at).as_nanos() / facts.timing.probe_period.as_nanos().max(1)
 }
 
-/// True if this node has not probed anybody in this period, and has its answer to the probe of this time.
+/// Returns true if this node's last probe was answered and was sent in an earlier period. `answered` is that probe's
+/// send time.
 pub(super) fn is_due(answered: Option<Instant>, facts: &Facts<'_>) -> bool {
     answered.is_some_and(|last| period(facts, last) < period(facts, facts.now))
 }
 
-/// Lets a node rest until its next turn, which has just had its answer after this round trip.
+/// Reschedules the probe timer for the next period, after a probe was answered with the given round-trip time.
 pub(in crate::gossip) fn plan_rest(clock: &mut Clock, round_trip: Duration, facts: &Facts<'_>) {
     let (next, spread) = (facts.now + rest(facts, round_trip), facts.timing.probe_period / 2);
     let is_probe = |tick: &Tick| facts.engine.is_probe(tick);
-    // The period may have been stretched for a slow answer. Slow ones are forgotten only as fast as quick ones follow.
+    // Undo any stretching of the period caused by a slow response: slow samples age out only as fast as new ones
+    // arrive.
     if round_trip <= facts.timing.probe_rtt {
         clock.hasten(is_probe, next);
     }
     clock.put_off(is_probe, next, spread);
-    // The look for missing members is worth no wake-up of its own while none has failed.
+    // While no member has failed, run the check for missing members now, to save it a separate wake-up.
     if clock.is_due_by(&Tick::Heal, next + spread) && facts.roster.failed(facts.me().id).next().is_none() {
         clock.hasten(|tick| *tick == Tick::Heal, facts.now);
     }
 }
 
-/// Time for which a node rests that has just had its answer after this round trip: until the middle of the next period. Then it need
-/// not wait for being probed itself. So far from its ends, the clocks of others may be ahead or behind.
+/// Returns the delay from an answered probe until the middle of the next period, when this node probes even if it has
+/// not been probed itself. Aiming at the middle tolerates clock skew in either direction.
 fn rest(facts: &Facts<'_>, round_trip: Duration) -> Duration {
     let length = facts.timing.probe_period;
     let asked = facts.horizon.since_1970(facts.now).saturating_sub(round_trip);

@@ -1,4 +1,4 @@
-//! The entries of the view, and what follows from them: digest, version and changes.
+//! Stores the entries of the membership view, and maintains its digest, version and set of changed members.
 
 use std::{
     collections::BTreeSet,
@@ -17,22 +17,23 @@ use crate::{
     node::NodeId,
 };
 
-/// Time within which all hear that a member is gone: below it two nodes mean the same moment.
+/// Time within which all nodes learn that a member has failed or left. Two departure times closer than this are treated
+/// as the same.
 const TOLD_WITHIN: Duration = Duration::from_secs(5);
 
 /// Table of members, by id.
 #[derive(Debug)]
 pub(super) struct Entries {
     table: LiteMap<NodeId, Entry>,
-    /// Hashes of all entries, combined.
+    /// XOR of the hashes of all entries.
     digest: EntryHash,
-    /// Version of the view: it grows with each change that a reader can see.
+    /// Version of the view, incremented on each change that is visible to readers.
     index: u64,
-    /// Members that changed since a reader last took one.
+    /// Members with changes that `poll_change` has not returned yet.
     changes: BTreeSet<NodeId>,
 }
 
-/// One member, without its id. Each of 10,000 nodes holds 10,000 of them.
+/// One member's entry, without its id. Kept small because every node stores one per member, in clusters of 10,000.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Entry {
     pub(super) place: Place,
@@ -45,31 +46,31 @@ pub(super) struct Entry {
     pub(super) hash: EntryHash,
 }
 
-/// Change of a member's entry.
+/// A member's state before and after a change.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::gossip) struct Change {
     pub(in crate::gossip) before: Sight,
     pub(in crate::gossip) after: Sight,
 }
 
-/// Result of a comparison with the engine.
+/// The result of synchronising the roster with foca.
 #[derive(Debug, Default)]
 pub(in crate::gossip) struct Refreshed {
-    /// Members that were known before and are different now.
+    /// Changes to members that were already known.
     pub(in crate::gossip) changes: Vec<Change>,
-    /// Nodes that the engine has forgotten.
+    /// Nodes that foca has removed from its member table.
     pub(in crate::gossip) gone: Vec<NodeId>,
-    /// Number of entries that were shown in another life or status before.
+    /// Number of entries that were added, removed, or changed in generation or status.
     pub(super) differing: usize,
 }
 
-/// One member at one time.
+/// A snapshot of one member's state.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::gossip) struct Sight {
     pub(in crate::gossip) peer: Peer,
     pub(in crate::gossip) status: MemberStatus,
     pub(in crate::gossip) incarnation: u16,
-    /// Time from which on it had this status.
+    /// Time at which the member entered this status.
     pub(in crate::gossip) since: Instant,
 }
 
@@ -86,17 +87,18 @@ impl Entry {
 }
 
 impl Entries {
-    /// No entries.
+    /// Creates an empty table.
     pub(super) fn new() -> Self {
         Self { table: LiteMap::new_vec(), digest: 0, index: 0, changes: BTreeSet::new() }
     }
 
-    /// Enters members that are not known yet.
+    /// Inserts entries for members that are not in the table yet.
     pub(super) fn enter_new(&mut self, new: &[&Sight]) {
         insert_all(&mut self.table, new.iter().map(|sight| (sight.peer.id, Entry::new(sight))));
     }
 
-    /// Brings a known entry up to date, if it is not. Says whether it was shown in another life or status.
+    /// Updates an existing entry. Returns the change and whether the generation or status differs (rather than just the
+    /// incarnation), or `None` if nothing changed.
     pub(super) fn update(&mut self, seen: &Sight) -> Option<(Change, bool)> {
         let id = seen.peer.id;
         let entry = self.table.get_mut(&id)?;
@@ -112,26 +114,28 @@ impl Entries {
         Some((Change { before, after }, !same))
     }
 
-    /// Time since which a life has been over; `None` if it is not.
+    /// Returns when this generation of a member failed or left, or `None` if it is active or not in the table.
     pub(super) fn away_since(&self, life: &Peer) -> Option<Instant> {
         let entry = self.table.get(&life.id).filter(|entry| !entry.status.is_active());
         entry.filter(|entry| entry.place.of(life.id) == *life).map(|entry| entry.since)
     }
 
-    /// Takes note that a member has been away for longer than this node knew; says in which life.
+    /// Backdates the time at which a member failed or left, if `since` is significantly earlier. Returns the member's
+    /// current generation if the time was changed.
     pub(super) fn note_away(&mut self, id: NodeId, since: Instant) -> Option<Peer> {
         let entry = self.table.get_mut(&id).filter(|entry| !entry.status.is_active())?;
         (since + TOLD_WITHIN < entry.since).then(|| entry.since = since)?;
         Some(entry.place.of(id))
     }
 
-    /// Shows a member as degraded, or not. Returns whether that is a change.
+    /// Sets or clears a member's degraded flag. Returns true if the flag changed.
     pub(super) fn set_degraded(&mut self, id: NodeId, degraded: bool) -> bool {
         let entry = self.table.get_mut(&id).filter(|entry| entry.degraded != degraded);
         entry.map(|entry| entry.degraded = degraded).is_some()
     }
 
-    /// Takes note that a reader would see a member differently now, whose metadata has this stamp.
+    /// Records a visible change to a member, and updates the view's version and digest. `stamp` is the version of the
+    /// member's metadata.
     pub(super) fn note_change(&mut self, id: NodeId, stamp: Option<Stamp>) {
         self.changes.insert(id);
         self.index += 1;
@@ -141,50 +145,50 @@ impl Entries {
         }
     }
 
-    /// Takes members out.
+    /// Removes a member's entry.
     pub(super) fn remove(&mut self, id: NodeId) {
         self.digest ^= self.table.remove(&id).map_or(0, |entry| entry.hash);
         self.note_change(id, None);
     }
 
-    /// Entry of a member.
+    /// Returns a member's entry.
     pub(super) fn get(&self, id: &NodeId) -> Option<&Entry> {
         self.table.get(id)
     }
 
-    /// All entries, by id.
+    /// Returns all entries in id order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&NodeId, &Entry)> {
         self.table.iter()
     }
 
-    /// True if there is an entry of a node.
+    /// Returns true if the table has an entry for the node.
     pub(super) fn contains(&self, id: &NodeId) -> bool {
         self.table.contains_key(id)
     }
 
-    /// Number of entries.
+    /// Returns the number of entries.
     pub(super) fn len(&self) -> usize {
         self.table.len()
     }
 
-    /// Digest of all entries: equal for two nodes that show the same.
+    /// Returns the digest of all entries, which is equal on two nodes whose views agree.
     pub(super) fn digest(&self) -> EntryHash {
         self.digest
     }
 
-    /// Version of the view.
+    /// Returns the view's version, which increases with each visible change.
     pub(super) fn index(&self) -> u64 {
         self.index
     }
 
-    /// The next member that changed since this last returned `None`.
+    /// Returns the next member with an unreported change, and marks that change as reported.
     pub(super) fn poll_change(&mut self) -> Option<NodeId> {
         self.changes.pop_first()
     }
 }
 
-/// Puts `entries` into a map that may be large; of two with one key the later stays. The map takes room for an eighth more
-/// than is needed, where a vector would double.
+/// Inserts `entries` into a possibly large map; for duplicate keys the later entry wins. To save memory, capacity grows
+/// by an eighth instead of doubling.
 pub(super) fn insert_all<V>(
     map: &mut LiteMap<NodeId, V>,
     entries: impl ExactSizeIterator<Item = (NodeId, V)>,
@@ -194,7 +198,7 @@ pub(super) fn insert_all<V>(
         sorted.reserve_exact(entries.len() + sorted.len() / 8);
     }
     *map = LiteMap::from_sorted_store_unchecked(sorted);
-    // To make room for one moves half of all others; to put in many at once sorts all.
+    // A single insert shifts half the map on average, whereas a bulk insert sorts all of it.
     if entries.len() <= 4 {
         entries.for_each(|(id, value)| drop(map.insert(id, value)));
     } else {

@@ -1,54 +1,54 @@
-//! The one question about a life of a node, and its answers.
+//! Defines the liveness state of one generation of a node, and the record of last contact with it.
 
 use std::time::Instant;
 
 use crate::gossip::peer::Peer;
 
-/// Direct contact with a node.
+/// The last message received directly from a node.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::gossip) struct Heard {
     pub(in crate::gossip) at: Instant,
-    /// Life in which it spoke.
+    /// Generation of the node that sent the message.
     pub(in crate::gossip) life: Peer,
 }
 
-/// State of one life of a node.
+/// The liveness state of one generation of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::gossip) enum Life {
-    /// The node is no member.
+    /// The node is not a member.
     Unknown,
-    /// The node is a member in another life.
+    /// The node is a member, but under a different generation or address.
     Other,
-    /// It is well, as far as anybody has said.
+    /// The member is alive, with no known suspicion against it.
     Alive {
-        /// Its incarnation.
+        /// The member's current incarnation.
         incarnation: u16,
     },
-    /// It missed a probe and has not refuted that yet.
+    /// The member missed a probe and has not yet refuted the suspicion.
     Suspect {
-        /// Incarnation at which it is suspected.
+        /// Incarnation at which the member is suspected.
         incarnation: u16,
-        /// Time at which the suspicion began here.
+        /// Time at which this node marked the member as suspect.
         since: Instant,
     },
-    /// It was called failed.
+    /// The member was declared failed.
     Failed,
-    /// It said goodbye.
+    /// The member left gracefully.
     Left,
 }
 
 impl Life {
-    /// True if it is an active member.
+    /// Returns true if the member is alive or suspect.
     pub(in crate::gossip) fn is_active(self) -> bool {
         matches!(self, Self::Alive { .. } | Self::Suspect { .. })
     }
 
-    /// True if it is suspect at this incarnation, unrefuted.
+    /// Returns true if the member is suspect at exactly the incarnation `at`.
     pub(in crate::gossip) fn is_suspect_at(self, at: u16) -> bool {
         matches!(self, Self::Suspect { incarnation, .. } if incarnation == at)
     }
 
-    /// Time from which on it is suspect at this incarnation or an earlier one.
+    /// Returns when the member became suspect, if it is suspect at incarnation `at` or an earlier one.
     pub(in crate::gossip) fn suspect_since(self, at: u16) -> Option<Instant> {
         if let Self::Suspect { incarnation, since } = self {
             Some(since).filter(|_| incarnation <= at)
@@ -57,7 +57,7 @@ impl Life {
         }
     }
 
-    /// True if it has ended, by a verdict or a goodbye.
+    /// Returns true if the member has failed or left.
     pub(in crate::gossip) fn is_over(self) -> bool {
         matches!(self, Self::Failed | Self::Left)
     }

@@ -1,21 +1,24 @@
-//! Room for metadata: a bound on all of it, so that a state is one frame and memory has an end.
+//! Enforces a quota on the total size of member metadata, so that the full state fits in one frame and memory use is
+//! bounded.
 
 use crate::gossip::record::Record;
 
-/// Upper bound on the bytes of all metadata with what stands beside it: enough for 10,000 members with 350 bytes each.
+/// Maximum total size of all metadata, including per-entry overhead: enough for 10,000 members with 350 bytes each.
 const MAX_BYTES: usize = 6 << 20;
-/// Bytes beside the metadata of an entry in a state: the member, its life, the number of its process and the signature.
+/// Overhead in bytes of each entry in the encoded state: the member, its generation, its process number and the
+/// signature.
 const BESIDE: usize = 280;
 
-/// The room that is taken.
+/// Number of bytes of the metadata quota in use.
 #[derive(Debug, Default)]
 pub(super) struct Room(usize);
 
 impl Room {
-    /// Takes room for a record in the place of the one `before`, if there is any left.
+    /// Reserves quota for a record that replaces `before`. Returns false if the record is larger than its predecessor
+    /// and would exceed the quota.
     pub(super) fn try_take(&mut self, record: &Record, before: Option<&Record>) -> bool {
         let (new, old) = (cost(record), before.map_or(0, cost));
-        // Two records of one owner at once count twice, until all are counted again.
+        // Two records from the same owner in one batch are both counted, until the next recount.
         let bytes = (self.0 + new).saturating_sub(old);
         let fits = bytes <= MAX_BYTES || new <= old;
         if fits {
@@ -24,7 +27,7 @@ impl Room {
         fits
     }
 
-    /// Counts all records again.
+    /// Recomputes the quota usage from `records`.
     pub(super) fn recount<'a>(&mut self, records: impl Iterator<Item = &'a Record>) {
         self.0 = records.map(cost).sum();
     }
