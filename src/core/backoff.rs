@@ -1,11 +1,10 @@
-//! Waits between attempts: exponential with full jitter, so that a thousand nodes that failed together do not try
-//! again together.
+//! Exponential backoff with full jitter, so that many nodes that fail at the same time do not retry at the same time.
 
 use std::time::Duration;
 
 use rand::{RngExt as _, rngs::StdRng};
 
-/// Bounds of the wait.
+/// The initial and maximum delay of an exponential backoff.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
     shortest: Duration,
@@ -13,14 +12,15 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Waits between `shortest` and `longest`; a `longest` below `shortest` counts as equal to it.
+    /// Creates a backoff whose ceiling grows from `shortest` to `longest`. If `longest` is less than `shortest`, it is
+    /// raised to match.
     pub const fn new(shortest: Duration, longest: Duration) -> Self {
         let longest = if longest.as_nanos() < shortest.as_nanos() { shortest } else { longest };
         Self { shortest, longest }
     }
 
-    /// The wait after `failures` in a row: a random one up to a ceiling that doubles with each failure, and at least a
-    /// quarter of the shortest, so that nothing spins.
+    /// Returns the delay after `failures` consecutive failures. It is random, up to a ceiling that doubles with each
+    /// failure, and at least a quarter of `shortest` to prevent busy loops.
     pub fn wait(&self, failures: u32, rng: &mut StdRng) -> Duration {
         let ceiling = self.shortest.saturating_mul(1 << failures.min(16)).min(self.longest);
         ceiling.mul_f64(rng.random_range(0.0..1.0)).max(self.shortest / 4)

@@ -1,17 +1,18 @@
-//! Closed sets of values, each with one word by which people and programs write it.
+//! Defines the trait for enums whose values each have a fixed name in flags, configuration and the API.
 
-/// A closed set of values. The edges make parsers, help texts and answers of it.
+/// An enum with a name and a description for each value, from which parsers, help texts and API responses are
+/// generated.
 pub trait Choice: Copy + 'static {
     /// All values, in the order in which they are listed.
     const ALL: &'static [Self];
 
-    /// The word for this value.
+    /// Returns the name of this value, as users write it.
     fn word(self) -> &'static str;
 
-    /// One sentence without a full stop that says what this value means.
+    /// Returns a one-sentence description of this value, without a full stop.
     fn meaning(self) -> &'static str;
 
-    /// The value that `word` stands for, if there is one.
+    /// Returns the value with the name `word`, if there is one.
     fn named(word: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|value| value.word() == word)
     }

@@ -3,28 +3,29 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// One counter, as answers and metrics list it.
+/// The definition of one counter, as exposed by the API and the metrics endpoint.
 #[derive(Debug, Clone, Copy)]
 pub struct Counter {
     /// The name of the field in JSON; the metric is `chronik_agent_NAME_total`.
     pub name: &'static str,
     /// The help text of the metric.
     pub help: &'static str,
-    /// The count.
+    /// Accessor that reads this counter's value.
     pub value: fn(&Counters) -> u64,
 }
 
-/// Makes [`Counters`] and its table of one list: the field with its documentation, and the help text of the metric.
+/// Generates [`Counters`] and its lookup table from one list of fields, each with its documentation and its metric's
+/// help text.
 macro_rules! counters {
     ($($(#[$doc:meta])+ $name:ident: $help:literal,)+) => {
-        /// Counts since the start.
+        /// The agent's counters, accumulated since startup.
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
         pub struct Counters {
             $($(#[$doc])+ pub $name: u64,)+
         }
 
         impl Counters {
-            /// All counters, in the order of the list.
+            /// The definitions of all counters, in declaration order.
             pub const TABLE: &'static [Counter] = &[
                 $(Counter { name: stringify!($name), help: $help, value: |counters| counters.$name },)+
             ];
@@ -33,36 +34,37 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Datagrams taken in.
+    /// UDP datagrams received.
     datagrams_in: "Datagrams taken in.",
-    /// Datagrams sent.
+    /// UDP datagrams sent.
     datagrams_out: "Datagrams sent.",
-    /// Bytes in the datagrams taken in.
+    /// Bytes received in UDP datagrams.
     bytes_in: "Bytes in the datagrams taken in.",
-    /// Bytes in the datagrams sent.
+    /// Bytes sent in UDP datagrams.
     bytes_out: "Bytes in the datagrams sent.",
-    /// Exchanges over TCP that others began.
+    /// TCP exchanges initiated by peers.
     exchanges_in: "Exchanges over TCP that others began.",
-    /// Exchanges over TCP that this node began.
+    /// TCP exchanges initiated by this node.
     exchanges_out: "Exchanges over TCP that this agent began.",
-    /// Packets and frames refused: not ours, cut short, or of another cluster.
+    /// Packets and frames rejected because they were unrecognised, truncated or from another cluster.
     refused: "Packets and frames refused.",
-    /// Packets and frames of another cluster, among those refused.
+    /// Rejected packets and frames that came from another cluster.
     foreign: "Packets and frames of another cluster, among those refused.",
-    /// Packets and frames that no key opened, or that had none while one is needed, among those refused.
+    /// Rejected packets and frames that no key could decrypt, or that were unencrypted although encryption is required.
     undecryptable: "Packets and frames that no key of this agent opens, among those refused.",
-    /// Datagrams that may have been sent before: seen already, or from an unknown process of no active member.
+    /// Datagrams dropped as possible replays: already seen, or from an unknown process that is not an active member.
     replayed: "Datagrams that may have been sent before.",
-    /// Requests over streams that were asked for a proof that they are of now.
+    /// TCP requests that were challenged to prove that they are not replays.
     challenged: "Requests over TCP that were asked for a proof that they are of now.",
-    /// Messages that were cut or not sent, because nobody has answered from their address yet.
+    /// Messages that were truncated or not sent because the destination address had not yet been validated by a
+    /// response.
     withheld: "Messages that were cut or not sent, because nobody has answered from their address yet.",
-    /// Renewals of this node's identity, because others took it for failed.
+    /// Times that this node started a new generation because other members had declared it failed.
     renewals: "Times this agent had to renew its identity.",
-    /// Stalls noticed: the process was paused or starved.
+    /// Times that this process detected that it had been paused or starved of CPU.
     stalls: "Times the process was found paused or starved.",
-    /// Suspicions that this node followed up.
+    /// Suspicions that this node opened against other members.
     suspicions: "Suspicions that this agent followed up.",
-    /// Entries of the view that only the look at all of them found to be wrong; more than 0 is a defect of this agent.
+    /// Stale entries in the membership view that only a full audit found. A value above 0 indicates a bug in the agent.
     overlooked: "Members that were shown wrongly until the look at all of them; more than 0 is a defect.",
 }

@@ -1,6 +1,6 @@
-//! Targets of the fuzzers in `fuzz/`: a function for each decoder, which is fed with anything and asserts the properties that
-//! hold for all input, and one for each machine, which takes the input for the acts of hostile peers. Built for
-//! fuzzing and for tests alone; no part of the library.
+//! Entry points for the fuzzers in `fuzz/`. Each decoder's target takes arbitrary bytes and asserts properties that
+//! hold for all input; a state machine's target interprets the bytes as the actions of malicious peers. Compiled only
+//! for fuzzing and tests.
 
 #[cfg(test)]
 #[path = "../../fuzz/replay.rs"]
@@ -16,10 +16,10 @@ use crate::{
     wire::{self, Kind, WireError},
 };
 
-/// Function that takes an input.
+/// A fuzz target: a function that takes one input.
 pub type Target = fn(&[u8]);
 
-/// Every target here, by the name of its corpus.
+/// All fuzz targets in this crate, each with the name of its corpus.
 pub const TARGETS: [(&str, Target); 8] = [
     ("envelope", envelope),
     ("sealed", sealed),
@@ -31,13 +31,14 @@ pub const TARGETS: [(&str, Target); 8] = [
     ("gossip", gossip),
 ];
 
-/// Any instant will do to count from.
+/// Returns an arbitrary instant to use as the start of simulated time.
 #[expect(clippy::disallowed_methods, reason = "nothing depends on which time it is")]
 fn start() -> Instant {
     Instant::now()
 }
 
-/// The envelope: a packet that opens is sealed again to the same bytes, and a sealed one opens, but in no other cluster.
+/// Fuzzes the unencrypted envelope: a packet that decodes must re-encode to the same bytes, and an encoded packet must
+/// decode only in its own cluster.
 pub fn envelope(data: &[u8]) {
     let names = ["chronik", "c", "a-name-of-thirty-two-bytes-in-all"].map(str::parse::<ClusterName>);
     for name in names.iter().flatten() {
@@ -59,32 +60,33 @@ pub fn envelope(data: &[u8]) {
     assert_eq!(wire::open(theirs, &packet), Err(WireError::OtherCluster("chronik".to_owned())));
 }
 
-/// The envelope of agents that have a key, see [`wire::fuzzing::sealed`].
+/// Fuzzes the encrypted envelope; see [`wire::fuzzing::sealed`].
 pub fn sealed(data: &[u8]) {
     wire::fuzzing::sealed(data);
 }
 
-/// Messages of the engine and their members.
+/// Fuzzes the codec for SWIM headers and member updates.
 pub fn swim(data: &[u8]) {
     gossip::fuzzing::swim(data);
 }
 
-/// Items that travel beside them.
+/// Fuzzes the codec for rumours, which are piggybacked on SWIM messages.
 pub fn rumour(data: &[u8]) {
     gossip::fuzzing::rumour(data);
 }
 
-/// Metadata.
+/// Fuzzes the codec for node metadata.
 pub fn metadata(data: &[u8]) {
     gossip::fuzzing::metadata(data);
 }
 
-/// Requests and replies on streams, and the whole states in them.
+/// Fuzzes the codecs for TCP requests and replies, including the full membership states that they carry.
 pub fn frame(data: &[u8]) {
     gossip::fuzzing::frame(data);
 }
 
-/// Messages about the founding: each that reads is written to bytes that mean the same, and is opened where little of it is verified.
+/// Fuzzes bootstrap messages: each one that decodes must survive a round trip, and must also be accepted by
+/// `Message::open`, which skips some verification.
 pub fn founding(data: &[u8]) {
     let record = FoundingRecord::blank(key(1));
     let open = |bytes: &[u8]| bootstrap::Message::open(bytes, &record, true, |_| true).is_ok();
@@ -96,7 +98,7 @@ pub fn founding(data: &[u8]) {
     }
 }
 
-/// A whole gossip machine among hostile peers that are of its cluster.
+/// Fuzzes a whole gossip state machine with input from malicious peers of the same cluster.
 pub fn gossip(data: &[u8]) {
     gossip::fuzzing::hostile_peers(data, start());
 }

@@ -1,5 +1,6 @@
-//! The pure core of the agent: who is there, what is a majority, who founds the cluster. It is told the time and the
-//! dice, takes bytes in and gives bytes out; no runtime, no socket, no file and no format is in reach of it.
+//! The agent's sans-IO core: membership, quorum and the bootstrap decision. The caller injects the clock and the random
+//! number generator, and passes bytes in and out. The crate has no access to an async runtime, sockets, files or file
+//! formats.
 
 pub mod admission;
 pub mod backoff;

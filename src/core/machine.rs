@@ -1,5 +1,5 @@
-//! The whole pure core of an agent: gossip and the founding decision, and the news that each has for the other. The running
-//! agent and the simulator drive this same machine.
+//! The agent's sans-IO state machine: combines gossip and bootstrap, and passes information between them. The real
+//! agent and the simulator drive the same machine.
 
 #[cfg(test)]
 mod checker;
@@ -46,15 +46,15 @@ use crate::{
     wire::{KeyChange, KeyState, Keyring, Secrecy},
 };
 
-/// The whole pure core: gossip and the founding, joined.
+/// The agent's sans-IO state machine, which combines gossip and bootstrap.
 ///
-/// Drive it like [`Gossip`], with two things more:
+/// Drive it like [`Gossip`], with two additional steps:
 ///
-/// 1. After each burst of input call [`Self::finish_input`]: what gossip brought goes to the founding, and what the
-///    founding says goes out by gossip. ([`Self::handle_fault`], [`Self::saved`] and [`Self::save_failed`] do that
-///    themselves, because they release what waited for the disk.)
-/// 2. Save what [`Self::poll_save`] gives and hand it back to [`Self::saved`], until there is nothing left; if
-///    [`Self::awaits_save`] says so, before anything more is sent.
+/// 1. After each batch of input, call [`Self::finish_input`]. It passes gossip's events to bootstrap and queues
+///    bootstrap's messages for sending. ([`Self::handle_fault`], [`Self::saved`] and [`Self::save_failed`] call it
+///    themselves, because they release output that was waiting for the disk.)
+/// 2. Persist each record from [`Self::poll_save`] and pass it to [`Self::saved`], until none is left. If
+///    [`Self::awaits_save`] returns true, do this before sending anything else.
 #[derive(Debug)]
 pub struct Machine {
     gossip: Gossip,
@@ -65,25 +65,25 @@ pub struct Machine {
     awaited: Awaited,
     /// This node's id before it was migrated.
     former_id: Option<NodeId>,
-    /// Address of another agent that has this node's id.
+    /// Address of another agent that is using this node's id, if one was detected.
     duplicate: Option<SocketAddr>,
-    /// `--bootstrap-expect`, for the quorum.
+    /// The value of `--bootstrap-expect`, used to compute the quorum status.
     expect: Option<NonZeroU16>,
     review: Review,
-    /// The answers for readers.
+    /// The cached membership view. Together with the next two fields, it is what API readers see.
     membership: Membership,
     quorum: Quorum,
     founding: Status,
-    /// The nodes that gossip was told to forget.
+    /// Nodes that operators have removed with `forget` and that gossip has already been asked to drop.
     forgotten: BTreeMap<NodeId, LastLife>,
-    /// Talk about the members of the servers.
+    /// State of the membership RPC, through which agents coordinate changes to the servers' cluster configuration.
     council: Council,
-    /// Events for the caller.
+    /// Events waiting to be polled by the caller.
     events: VecDeque<Event>,
 }
 
 impl Machine {
-    /// Joins the two halves. `record` is on disk already.
+    /// Creates the machine from the gossip state and the bootstrap configuration. `record` must already be on disk.
     pub fn new(
         gossip: Gossip,
         founding: bootstrap::Config,
@@ -124,7 +124,7 @@ impl Machine {
         machine
     }
 
-    /// The founding as readers see it, without an index.
+    /// Builds the bootstrap status for API readers, with its version index left at zero.
     fn status(
         bootstrap: &Bootstrap,
         server: Option<Server>,
@@ -145,22 +145,22 @@ impl Machine {
         }
     }
 
-    /// Takes in one datagram.
+    /// Handles one received UDP datagram.
     pub fn handle_datagram(&mut self, from: SocketAddr, datagram: &[u8], now: Instant) {
         self.gossip.handle_datagram(from, datagram, now);
     }
 
-    /// Takes in a frame that somebody sent over a stream he opened, and says what to answer.
+    /// Handles a request frame from an incoming TCP stream, and returns the response to send, if any.
     pub fn handle_request(&mut self, from: SocketAddr, frame: &mut [u8], now: Instant) -> Option<Bytes> {
         self.gossip.handle_request(from, frame, now)
     }
 
-    /// Takes in the answer to a dial, or why there is none.
+    /// Handles the outcome of an outgoing TCP request: the response, or the reason that none arrived.
     pub fn handle_reply(&mut self, exchange: ExchangeId, reply: Result<&mut [u8], NoAnswer>, now: Instant) {
         self.gossip.handle_reply(exchange, reply, now);
     }
 
-    /// Does what is due. Everything that waits on the sockets must have been taken in before.
+    /// Runs the timers that are due. The caller must first pass in all input that is waiting on the sockets.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.gossip.poll_timeout().is_some_and(|due| due <= now) {
             self.gossip.handle_timeout(now);
@@ -174,19 +174,20 @@ impl Machine {
         }
     }
 
-    /// Takes `seeds` as what the providers list now.
+    /// Replaces the seed list with the addresses that the discovery providers currently return.
     pub fn set_seeds(&mut self, seeds: impl IntoIterator<Item = impl Into<Seed>>, now: Instant) {
         self.seeds = sightings::list(&self.seeds, seeds.into_iter().map(Into::into), now);
         self.gossip.set_seeds(self.seeds.keys().copied(), now);
         self.review.look_again();
     }
 
-    /// Waits for seeds of both families: the socket takes both, and `--seed-gate strict` asks for every address that it reaches.
+    /// Makes bootstrap wait for both IPv4 and IPv6 seeds. Used when the socket supports both, since
+    /// `--seed-gate strict` requires a response from every reachable address.
     pub fn await_both_families(&mut self) {
         self.awaited.both_families = true;
     }
 
-    /// Notes whether a provider has not answered at all yet.
+    /// Records whether any discovery provider has yet to return its first result.
     pub fn note_unheard_providers(&mut self, unheard: bool) {
         if self.awaited.unheard_providers != unheard {
             self.awaited.unheard_providers = unheard;
@@ -194,18 +195,18 @@ impl Machine {
         }
     }
 
-    /// Contacts `addrs` now, and keeps them among the seeds.
+    /// Contacts `addrs` immediately and adds them to the seeds.
     pub fn join(&mut self, addrs: impl IntoIterator<Item = SocketAddr>, now: Instant) -> JoinId {
         self.gossip.join(addrs, now)
     }
 
-    /// Says goodbye.
+    /// Starts a graceful leave by sending a leave message to the other members.
     pub fn leave(&mut self, now: Instant) {
         self.gossip.leave(now);
     }
 
-    /// Takes in the server's word about itself. Repeated, it is its heartbeat. While another one runs, that one stays the server
-    /// beside this agent.
+    /// Handles the local server's report of its own state. Repeated reports serve as its heartbeat. Reports from a
+    /// different server id are ignored while the current local server is running.
     pub fn server_attests(&mut self, report: ServerReport, now: Instant) {
         if self.is_another(&report.server_id, now) {
             return;
@@ -215,7 +216,8 @@ impl Machine {
         self.bootstrap.server_reports(report, now);
     }
 
-    /// Notes what the server had reached before its report, where that counts, and returns the report as it is to be noted.
+    /// Records a server report and returns it with its progress counter throttled. If the previous report had
+    /// unrecorded progress that must not be lost, passes that to bootstrap first.
     fn note_server(&mut self, report: ServerReport, now: Instant) -> ServerReport {
         let (before, report) = self.server.note(report, now);
         if let Some(before) = before {
@@ -224,7 +226,7 @@ impl Machine {
         report
     }
 
-    /// Takes in that the server gives no answer, though it was asked several times; a report ends that.
+    /// Marks the local server as down after several polls went unanswered. A later heartbeat clears this.
     pub fn server_is_silent(&mut self, now: Instant) {
         if self.server.is_up(now) != Some(false) {
             self.review.mark_outdated();
@@ -236,8 +238,8 @@ impl Machine {
         self.server.status(now).is_some_and(|running| running.excludes(server_id))
     }
 
-    /// Takes in that the server asks what to do, under this id if it gives one; returns the answer, to be given once that is on
-    /// disk.
+    /// Handles the local server's request for a bootstrap decision, optionally under its server id. The caller must not
+    /// deliver the returned decision until the state is on disk.
     pub fn server_asks(&mut self, server_id: Option<&ServerId>, now: Instant) -> Decision {
         if server_id.is_some_and(|id| self.is_another(id, now)) {
             return self.founding.decision_for(server_id);
@@ -246,7 +248,7 @@ impl Machine {
         self.bootstrap.server_asks(server_id, now)
     }
 
-    /// Takes in that the server is started now; returns the decision by which it is.
+    /// Records that the local server is being started now, and returns the decision that it starts under.
     pub fn server_begins(&mut self, report: ServerReport, now: Instant) -> Decision {
         if self.is_another(&report.server_id, now) {
             return self.founding.decision_for(Some(&report.server_id));
@@ -256,44 +258,47 @@ impl Machine {
         self.bootstrap.server_begins(report, now)
     }
 
-    /// Forgets a failed or left member; returns whether it goes on counting.
+    /// Removes a failed or left member at an operator's request. Returns true if the node still counts towards the
+    /// bootstrap majority.
     ///
     /// # Errors
-    /// It is alive, or unknown.
+    /// Fails if the member is alive or unknown.
     pub fn forget(&mut self, id: NodeId, by: Speaker, now: Instant) -> Result<bool, ForgetRefused> {
         let last = self.gossip.peer(id);
         let last = last.map(|peer| LastLife { epoch: peer.epoch(), bump: peer.bump(), addr: peer.addr() });
         self.bootstrap().forget(id, last, by, now)
     }
 
-    /// The founding half, to be told the server's reports and the operators' words.
+    /// Returns the bootstrap state machine, so that the caller can pass it server reports and operator directives.
     pub fn bootstrap(&mut self) -> &mut Bootstrap {
         self.review.mark_outdated();
         &mut self.bootstrap
     }
 
-    /// The next datagram to send.
+    /// Returns the next UDP datagram to send.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
         self.gossip.poll_transmit()
     }
 
-    /// The next stream to open.
+    /// Returns the next TCP connection to open, with the request to send on it.
     pub fn poll_dial(&mut self) -> Option<Dial> {
         self.gossip.poll_dial()
     }
 
-    /// The next thing the caller has to know; never `SaveEpoch` or `Founding`, which end here.
+    /// Returns the next event for the caller. `SaveEpoch` and `Founding` events are handled internally and never
+    /// returned.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
 
-    /// Time at which `handle_timeout` wants to be called next.
+    /// Returns the time at which `handle_timeout` should next be called.
     pub fn poll_timeout(&self) -> Option<Instant> {
         let others = [self.bootstrap.poll_timeout(), self.council.poll_timeout()];
         others.into_iter().chain([self.gossip.poll_timeout()]).flatten().min()
     }
 
-    /// Ends a burst of input.
+    /// Completes a batch of input: passes events between gossip and bootstrap, queues outgoing messages, and refreshes
+    /// the cached views.
     pub fn finish_input(&mut self, now: Instant) {
         while let Some(event) = self.gossip.poll_event() {
             self.take_event(event, now);
@@ -309,11 +314,11 @@ impl Machine {
         if look == Look::Changed || look == Look::Aged && self.has_aged(now) {
             self.share_sightings(now);
         }
-        // A pause is noticed by gossip alone.
+        // Only gossip detects that the process was paused.
         if self.gossip.is_stale(now) != self.quorum.stale {
             self.review.mark_outdated();
         }
-        // Most datagrams change nothing that is looked at below.
+        // Most datagrams change nothing that the steps below depend on.
         if !self.review.take_outdated() {
             return;
         }
@@ -326,7 +331,7 @@ impl Machine {
         self.refresh(now);
     }
 
-    /// Has gossip forget whom operators have forgotten, and takes over what becomes of the view.
+    /// Makes gossip drop the nodes that operators have removed with `forget`, then updates the membership view.
     fn follow_words(&mut self, now: Instant) {
         let forgotten = self.bootstrap.forgotten();
         if forgotten == self.forgotten {
@@ -346,8 +351,8 @@ impl Machine {
         Lookout { gossip, membership, seeds, forgotten, awaited, duplicate }
     }
 
-    /// True if facts that the founding goes by have changed with the time alone. They are looked at in any case until a
-    /// cluster is known, since nobody waits for the work that an idle agent saves.
+    /// Returns true if the passage of time alone may have changed bootstrap's inputs. Always true until a cluster is
+    /// known: skipping work on an idle agent is not worth delaying bootstrap.
     fn has_aged(&self, now: Instant) -> bool {
         self.bootstrap.cluster().is_none()
             || self.quorum.stale
@@ -393,80 +398,81 @@ impl Machine {
         }
     }
 
-    /// The talk about the members of the servers.
+    /// Returns the membership RPC state, through which agents coordinate changes to the servers' cluster configuration.
     pub fn council(&mut self) -> &mut Council {
         &mut self.council
     }
 
-    /// The members.
+    /// Returns the current membership view.
     pub fn membership(&self) -> &Membership {
         &self.membership
     }
 
-    /// The quorum among them.
+    /// Returns the current quorum status.
     pub fn quorum(&self) -> &Quorum {
         &self.quorum
     }
 
-    /// The decision for the server, and the cluster as it is known here.
+    /// Returns the bootstrap status: the decision for the local server, and the cluster as this node knows it.
     pub fn founding(&self) -> &Status {
         &self.founding
     }
 
-    /// This node in its present life.
+    /// Returns this node's identity in its current generation.
     pub fn me(&self) -> &Peer {
         self.gossip.me()
     }
 
-    /// The gossip half, to look at.
+    /// Returns the gossip state machine, for read-only access.
     pub fn gossip(&self) -> &Gossip {
         &self.gossip
     }
 
-    /// Counts since the start.
+    /// Returns the counters accumulated since startup.
     pub fn counters(&self) -> Counters {
         self.gossip.counters()
     }
 
-    /// Takes in why the record does not serve: nothing is voted or saved from here on.
+    /// Records why the persistent state is unusable. From then on, this node neither votes in bootstrap nor saves
+    /// state.
     pub fn handle_fault(&mut self, fault: Reason, now: Instant) {
         self.review.mark_outdated();
         self.bootstrap.handle_fault(fault, now);
         self.finish_input(now);
     }
 
-    /// Takes in that a [`Save`] failed: nothing is voted until it succeeds. Keep it, try again, and hand it to
-    /// [`Self::saved`] in the end.
+    /// Records that writing a [`Save`] failed. This node does not vote in bootstrap until the write succeeds. The
+    /// caller must keep the value, retry, and eventually pass it to [`Self::saved`].
     pub fn save_failed(&mut self, why: String, now: Instant) {
         self.review.mark_outdated();
         self.bootstrap.save_failed(why, now);
         self.finish_input(now);
     }
 
-    /// True if a new start of this node has to be on disk before anything more is sent.
+    /// Returns true if this node's new epoch must be written to disk before anything else is sent.
     pub fn awaits_save(&self) -> bool {
         self.start.is_unsaved() && self.bootstrap.fault().is_none()
     }
 
-    /// The reason for which the record cannot be relied on, if there is one.
+    /// Returns the reason that the persistent state is unusable, if any.
     pub fn fault(&self) -> Option<&Reason> {
         self.bootstrap.fault()
     }
 
-    /// True if what is known of the cluster here is on disk.
+    /// Returns true if this node's current knowledge of the cluster has been written to disk.
     pub fn is_durable(&self) -> bool {
         self.bootstrap.is_durable()
     }
 
-    /// The next record to save: before anything more is sent if [`Self::awaits_save`] says so; what else depends on it
-    /// does not come out before [`Self::saved`].
+    /// Returns the next record to persist. If [`Self::awaits_save`] is true, it must be written before anything else is
+    /// sent. Other output that depends on the record is held back until [`Self::saved`] is called.
     pub fn poll_save(&mut self) -> Option<Save> {
         let changed = self.bootstrap.poll_save();
         let founding = changed.or_else(|| self.awaits_save().then(|| self.bootstrap.repeat_save()))?;
         Some(self.start.save(founding))
     }
 
-    /// Takes in that a record is saved.
+    /// Records that a record has been written to disk, and releases the output that was waiting for it.
     pub fn saved(&mut self, save: Save, now: Instant) {
         let founding = self.start.note_saved(save);
         self.review.mark_outdated();
@@ -474,7 +480,7 @@ impl Machine {
         self.finish_input(now);
     }
 
-    /// Uses other keys from now on, or says to whoever asks why it does not.
+    /// Replaces the gossip keyring. Given an error, keeps the current keys and reports that error in the key status.
     pub fn set_keyring(&mut self, keyring: Result<Keyring, String>) {
         match keyring {
             Ok(keyring) => self.gossip.set_keyring(keyring),
@@ -482,13 +488,14 @@ impl Machine {
         }
     }
 
-    /// Encryption of gossip now, without the keys.
+    /// Returns the status of gossip encryption, without any key material.
     pub fn secrecy(&self) -> Secrecy {
         let KeyState { keys, trouble } = self.gossip.key_state().unwrap_or_default();
         Secrecy { keys, trouble, stranger: self.gossip.stranger().cloned() }
     }
 
-    /// Asks every member how its keyring stands, and to change it; nothing where there are no keys.
+    /// Asks every member for its keyring status, optionally applying `change` first. Returns `None` if gossip is not
+    /// encrypted.
     pub fn ask_keys(&mut self, change: Option<KeyChange>, now: Instant) -> Option<KeysId> {
         self.gossip.ask_keys(change, now)
     }

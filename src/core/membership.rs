@@ -1,4 +1,4 @@
-//! The members, as this node knows them: an ordered, versioned view computed from gossip.
+//! The public membership view: an ordered, versioned list of members, derived from gossip.
 
 mod coordinate;
 pub mod former_id;
@@ -27,22 +27,22 @@ use crate::{
     node::{Epoch, NodeId, Role},
 };
 
-/// State of a member, by its last known life.
+/// The status of a member's latest known generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberStatus {
-    /// Answers, or a member that answers says so.
+    /// Responds to probes, from this node or from other members.
     Alive,
     /// Missed a probe and has not yet refuted it.
     Suspect,
-    /// Did not answer through the whole suspicion: crashed, paused or unreachable.
+    /// Did not refute a suspicion before it timed out: crashed, paused or unreachable.
     Failed,
-    /// Left with a goodbye.
+    /// Left the cluster gracefully.
     Left,
 }
 
 impl MemberStatus {
-    /// True for members that count as alive: a suspicion alone removes no member.
+    /// Returns true for alive and suspect members. A suspicion alone does not remove a member.
     pub fn is_active(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
     }
@@ -76,7 +76,7 @@ impl fmt::Display for MemberStatus {
     }
 }
 
-/// The way on which a member answers probes; the best way first.
+/// The path by which a member answers probes, ordered from best to worst.
 #[derive(
     Debug,
     Clone,
@@ -95,42 +95,43 @@ impl fmt::Display for MemberStatus {
 #[serde(rename_all = "lowercase")]
 #[cbor(index_only)]
 pub enum Reach {
-    /// Datagrams go both ways.
+    /// UDP works in both directions.
     #[n(0)]
     Datagram,
-    /// Datagrams are lost or blocked; a stream brought the answer.
+    /// UDP is lost or blocked, but the member answered over TCP.
     #[n(1)]
     Stream,
-    /// This node cannot reach it, others can.
+    /// The member is reachable only indirectly, through other members.
     #[n(2)]
     Others,
 }
 
-/// A node in the view. What it says of itself is read as if it stood here: `member.name`, `member.role`.
+/// A node in the membership view. It dereferences to its metadata, so `member.name` and `member.role` work directly.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Its identity.
+    /// The member's node id.
     pub id: NodeId,
-    /// Address at which it gossips.
+    /// The member's gossip address.
     pub addr: SocketAddr,
-    /// Its state.
+    /// The member's liveness status.
     pub status: MemberStatus,
-    /// Its own account of itself; shared, since views are copied for readers with every change. Until it has arrived,
-    /// the member counts as an observer with its id for a name.
+    /// The metadata that the member publishes. It is shared because the view is cloned for readers on every change.
+    /// Until it arrives, the member appears as an observer named after its id.
     pub metadata: Arc<Metadata>,
-    /// Its latest known start.
+    /// The epoch of the member's latest known start.
     pub epoch: Epoch,
-    /// Time of the last change of its status.
+    /// Time at which the member's status last changed.
     pub since: Instant,
-    /// Time of the last packet that came from it directly; `None` if it is known through others only.
+    /// Time of the last packet received directly from the member; `None` if it is known only through other members.
     pub last_heard: Option<Instant>,
-    /// Set if it comes and goes: suspected or called failed again and again within seconds.
+    /// Set if the member is flapping (repeatedly suspected or declared failed within seconds), or if its messages
+    /// arrive but its address is unreachable.
     pub degraded: bool,
-    /// Smoothed round trip of datagrams to it; `None` until it has answered one.
+    /// Smoothed UDP round-trip time to the member; `None` until it has answered a UDP probe.
     pub rtt: Option<Duration>,
-    /// The way on which it answered the last probe.
+    /// The path by which the member answered the last probe.
     pub reach: Option<Reach>,
-    /// Its place in the network, by its own account; `None` until it has announced one.
+    /// The member's network coordinate; `None` until it has announced one.
     pub coordinate: Option<Coordinate>,
 }
 
@@ -142,22 +143,23 @@ impl Deref for Member {
     }
 }
 
-/// All members, this node among them.
+/// All known members, including this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// Grows with every change that a reader can see, `last_heard`, `rtt`, `reach` and `coordinate` excepted.
+    /// Version of the view. It increases with every visible change, except changes to `last_heard`, `rtt`, `reach` and
+    /// `coordinate`.
     pub index: u64,
     /// Members by id, so that every listing has the same order everywhere.
     pub members: BTreeMap<NodeId, Member>,
 }
 
 impl Membership {
-    /// The members that are alive or only suspected.
+    /// Returns the members that are alive or suspect.
     pub fn active(&self) -> impl Iterator<Item = &Member> {
         self.members.values().filter(|member| member.status.is_active())
     }
 
-    /// The active members that stand beside a server.
+    /// Returns the alive or suspect members that have the server role.
     pub fn active_servers(&self) -> impl Iterator<Item = &Member> {
         self.active().filter(|member| member.role == Role::Server)
     }

@@ -1,4 +1,4 @@
-//! Identity of a node: validated newtypes that every other module speaks in.
+//! Validated newtypes for a node's id, names and role, used by all other modules.
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
@@ -8,13 +8,13 @@ use uuid::{Uuid, fmt::Hyphenated};
 
 use crate::{choice::Choice, shown::is_plain};
 
-/// A node's identity: derived from the key that it makes on its first start and keeps in its state directory, so that it survives
-/// restarts and address changes. Never nil.
+/// A node's unique id. It is derived from the key that the node generates on first start and keeps in its state
+/// directory, so it survives restarts and address changes. It is never the nil UUID.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "Uuid", into = "Uuid")]
 pub struct NodeId(Uuid);
 
-/// The order of the bytes, found as that of one number: searches by id are much of the work in a large cluster.
+/// Orders ids by their bytes, compared as one integer for speed: lookups by id are much of the work in a large cluster.
 impl Ord for NodeId {
     #[inline]
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
@@ -33,24 +33,25 @@ impl NodeId {
     /// Length on the wire, in bytes.
     pub const LEN: usize = 16;
 
-    /// True if this text is the id as it is printed.
+    /// Returns true if `text` is this id in its display form (lower case, hyphenated).
     pub fn is_printed_as(&self, text: &str) -> bool {
         text.len() == Hyphenated::LENGTH
             && *self.0.hyphenated().encode_lower(&mut Uuid::encode_buffer()) == *text
     }
 
-    /// True for a random id from before node keys. Those are UUIDs of version 7, and ids derived from a key have version 8.
+    /// Returns true for a random id from releases that had no node keys. Those ids are version 7 UUIDs, whereas ids
+    /// derived from a key are version 8.
     pub(crate) fn is_legacy(self) -> bool {
         self.0.get_version_num() == 7
     }
 
-    /// The sixteen bytes of the id, in network order.
+    /// Returns the id's sixteen bytes, in network order.
     pub fn as_bytes(&self) -> &[u8; Self::LEN] {
         self.0.as_bytes()
     }
 }
 
-/// Error: the nil UUID names no node.
+/// The error returned when the nil UUID is used as a node id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the nil UUID is no node id")]
 pub struct NilId;
@@ -99,17 +100,17 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// A start of a node: `max(saved + 1, wall clock in milliseconds)`, so that of two starts of one node the later one
-/// wins even if the clock went back.
+/// A number that identifies one start of a node: `max(saved + 1, wall clock in milliseconds)`. A later start has a
+/// higher epoch even if the clock went backwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// The last epoch that travels: 48 bits of milliseconds, good until the year 10889.
+    /// The highest epoch that the wire format can carry: 48 bits of milliseconds, enough until the year 10889.
     pub const LAST: Self = Self((1 << 48) - 1);
 
-    /// The epoch of a start at `unix_ms`, after a start that ran under `previous`; never beyond [`Self::LAST`],
-    /// because others would read a later one as a start long ago.
+    /// Returns the epoch for a start at `unix_ms`, given the previous start's epoch. It is capped at [`Self::LAST`],
+    /// because a higher value would be truncated on the wire and look like an old start.
     pub fn next(previous: Option<Self>, unix_ms: u64) -> Self {
         let next = previous.map_or(unix_ms, |previous| unix_ms.max(previous.0.saturating_add(1)));
         Self(next.min(Self::LAST.0))
@@ -122,19 +123,19 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// A text that breaks the rule of what it should name.
+/// The error returned when a name, id or address fails validation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{value:?} is no {what}: {rule}")]
 pub struct InvalidName {
-    /// Kind of name that the text should have been.
+    /// The kind of value that was expected, such as "cluster name".
     pub what: &'static str,
-    /// The text.
+    /// The rejected text.
     pub value: String,
-    /// Rule that it breaks.
+    /// The validation rule that the text violates.
     pub rule: &'static str,
 }
 
-/// A short text with a rule, checked once and then trusted.
+/// Defines a string newtype that is validated on construction.
 macro_rules! name {
     ($(#[$doc:meta])* $type:ident, $what:literal, $rule:literal, $valid:expr) => {
         $(#[$doc])*
@@ -143,7 +144,7 @@ macro_rules! name {
         pub struct $type(String);
 
         impl $type {
-            /// The text itself.
+            /// Returns the name as a string slice.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -184,7 +185,8 @@ macro_rules! name {
     };
 }
 
-/// True if a text may be a name that travels in every packet or is a key: no blanks, nothing to quote in a shell.
+/// Returns true if `text` has 1 to `longest` ASCII letters, digits, `-`, `_` or `.`, so that it needs no quoting in a
+/// shell.
 fn is_word(text: &str, longest: usize) -> bool {
     !text.is_empty()
         && text.len() <= longest
@@ -192,7 +194,7 @@ fn is_word(text: &str, longest: usize) -> bool {
 }
 
 name!(
-    /// The name of a cluster; it stands in every packet, and agents of different clusters never merge.
+    /// The name of a cluster. Every packet is bound to it, so agents of different clusters never merge.
     ClusterName,
     "cluster name",
     "1 to 32 of the characters a-z A-Z 0-9 - _ .",
@@ -200,7 +202,7 @@ name!(
 );
 
 name!(
-    /// The name of a node, for people. Nothing depends on its being unique.
+    /// A node's human-readable name. It does not have to be unique.
     NodeName,
     "node name",
     "1 to 128 bytes without control characters, marks of direction and characters that cannot be seen",
@@ -208,7 +210,7 @@ name!(
 );
 
 name!(
-    /// The name of a person, as they give it themselves.
+    /// An operator's self-reported name.
     PersonName,
     "name of a person",
     "1 to 64 bytes without control characters, marks of direction and characters that cannot be seen",
@@ -231,15 +233,16 @@ name!(
     |text| is_word(text, 64)
 );
 
-/// Most endpoints of one node.
+/// Maximum number of endpoints per node.
 pub const MAX_ENDPOINTS: usize = 32;
-/// Most tags of one node.
+/// Maximum number of tags per node.
 pub const MAX_TAGS: usize = 64;
 
-/// Checks the address of an endpoint, one's own and another's alike: it ends up in the arguments and the files of servers.
+/// Validates an endpoint address, whether configured locally or received from a peer. Such addresses end up in servers'
+/// command lines and configuration files.
 ///
 /// # Errors
-/// If it is no `HOST:PORT`.
+/// Fails if the address is not a valid `HOST:PORT`.
 pub fn check_endpoint(addr: &str) -> Result<(), InvalidName> {
     let is_name = |host: &str| {
         let mut bytes = host.bytes();
@@ -266,10 +269,10 @@ pub fn check_endpoint(addr: &str) -> Result<(), InvalidName> {
     }
 }
 
-/// Checks the value of a tag, one's own and another's alike.
+/// Validates a tag value, whether configured locally or received from a peer.
 ///
 /// # Errors
-/// If it has characters that act on a terminal or cannot be seen.
+/// Fails if the value contains control or invisible characters.
 pub fn check_tag_value(value: &str) -> Result<(), InvalidName> {
     if value.chars().all(is_plain) {
         return Ok(());
@@ -284,14 +287,14 @@ pub fn check_tag_value(value: &str) -> Result<(), InvalidName> {
 /// The addresses of a co-located server, `HOST:PORT` by name; the host may be a DNS name.
 pub type Endpoints = BTreeMap<EndpointName, String>;
 
-/// Free metadata of a node.
+/// A node's user-defined key-value tags.
 pub type Tags = BTreeMap<TagKey, String>;
 
-/// The part of a node in its cluster.
+/// A node's role in its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Stands beside a server: may bootstrap the cluster and vote in it.
+    /// Runs as a server's sidecar: may bootstrap the cluster and vote in it.
     Server,
     /// Gossips and answers queries, but neither bootstraps nor votes.
     Observer,

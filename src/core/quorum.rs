@@ -1,4 +1,4 @@
-//! The quorum, as far as this node can see: an advice computed from rumours, never a substitute for the server's own
+//! Estimates from gossip whether the cluster has a quorum. The result is advisory and never replaces the server's own
 //! consensus.
 
 use std::{collections::BTreeSet, net::SocketAddr, num::NonZeroU16, time::Instant};
@@ -12,95 +12,96 @@ use crate::{
     node::{NodeId, Role},
 };
 
-/// State of the quorum in one word.
+/// The overall quorum status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum QuorumStatus {
-    /// No cluster has been founded yet, or its servers have not come up for the first time.
+    /// No cluster has been bootstrapped yet, or its servers have not finished their first start.
     Forming,
     /// A majority of the voters is alive.
     Quorate,
-    /// No majority of the voters is alive.
+    /// A majority of the voters is not known to be alive.
     Lost,
-    /// Two clusters claim to be this one.
+    /// Two clusters claim the same name (split brain), or another agent is using this node's id.
     Conflict,
 }
 
-/// The set in which the majority is counted.
+/// The set of nodes over which the majority is counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Basis {
-    /// The servers of `--bootstrap-expect`: no cluster is founded yet.
+    /// The servers expected by `--bootstrap-expect`, because no cluster has been bootstrapped yet.
     Expect,
-    /// The last known voters, which are on disk.
+    /// The last known voters, as stored on disk.
     Voters,
 }
 
-/// A voter that is not alive.
+/// A voter that does not currently count towards the quorum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Missing {
-    /// Its id, if it is known.
+    /// The voter's node id, if known.
     pub id: Option<NodeId>,
-    /// Its name for people, or another label if none is known.
+    /// The voter's node name, or another label if the name is unknown.
     pub name: String,
-    /// Its state; `None` if it was not seen since this agent started.
+    /// The voter's membership status; `None` if it has not been seen since this agent started.
     pub status: Option<MemberStatus>,
-    /// Time since which its vote is missing; `None` if it was not seen since this agent started.
+    /// Time since which the voter has been missing; `None` if it has not been seen since this agent started.
     pub since: Option<Instant>,
 }
 
 /// This node's view of the quorum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Quorum {
-    /// Grows with every change.
+    /// Version of this quorum status, incremented on every change.
     pub index: u64,
-    /// State in one word.
+    /// The overall quorum status.
     pub status: QuorumStatus,
-    /// Number of voters: those expected before the founding, those last known after it.
+    /// Number of voters: the expected number before bootstrap, and the last known number afterwards.
     pub voters: usize,
-    /// Number of voters that are alive; if the view is old, of those heard from of late.
+    /// Number of voters that are alive. If the view is stale, only those with recent contact are counted.
     pub voters_alive: usize,
-    /// Number of voters that must be alive.
+    /// Number of voters that must be alive for a quorum.
     pub required: usize,
-    /// `--bootstrap-expect`.
+    /// The value of `--bootstrap-expect`, if set.
     pub expect: Option<NonZeroU16>,
-    /// True if as many servers as expected are alive.
+    /// True if at least the expected number of servers is alive.
     pub expect_met: bool,
-    /// The set in which the majority is counted.
+    /// The set of nodes over which the majority is counted.
     pub basis: Basis,
     /// The voters that are not alive.
     pub missing: Vec<Missing>,
-    /// Set if the view is old: this node has been paused or hears no other.
+    /// Set if the view may be out of date, because this node was paused or is receiving no messages from other members.
     pub stale: bool,
-    /// Explanations, a sentence each.
+    /// Human-readable explanations of the status, one sentence each.
     pub reasons: Vec<String>,
 }
 
-/// The member that stands beside this voter.
+/// Returns the member that is this voter's agent.
 fn member_of<'a>(voter: &Voter, membership: &'a Membership) -> Option<&'a Member> {
     membership.members.values().find(|member| voter.is(member.id, &member.endpoints))
 }
 
-/// The time since which this member is gone; `None` for one whose agent lives, of which [`Quorum::update`] knows it.
+/// Returns when this member failed or left. Returns `None` if its agent is still active; [`Quorum::update`] then
+/// supplies the time.
 fn gone_since(member: &Member) -> Option<Instant> {
     (!member.status.is_active()).then_some(member.since)
 }
 
 impl Quorum {
-    /// True while a majority of the voters of a founded cluster is alive.
+    /// Returns true if the cluster has been bootstrapped and a majority of its voters is alive.
     pub fn has_quorum(&self) -> bool {
         self.status == QuorumStatus::Quorate
     }
 
-    /// The voters that are members, whether they are alive or not.
+    /// Returns the ids of the voters that appear in the membership view, whether alive or not.
     pub fn known_voters(membership: &Membership, founding: &Status) -> Vec<NodeId> {
         let voters = founding.cluster.iter().flat_map(|cluster| &cluster.voters);
         voters.filter_map(|voter| member_of(voter, membership)).map(|member| member.id).collect()
     }
 
-    /// Assesses the quorum now. `unheard` is given if the view is old: the members that this node has not heard from
-    /// of late, which count as missing, alive or not. `duplicate` is the address of another agent that uses this
-    /// node's id.
+    /// Computes the current quorum status. `unheard` is `Some` if the view is stale, and lists the members without
+    /// recent contact, which count as missing whatever their status. `duplicate` is the address of another agent that
+    /// uses this node's id.
     pub fn assess(
         membership: &Membership,
         founding: &Status,
@@ -116,7 +117,7 @@ impl Quorum {
         };
         quorum.stale = unheard.is_some();
         if quorum.stale {
-            // A majority that was not heard from of late cannot be relied on.
+            // A stale view cannot confirm a majority, unless a single voter is enough.
             if quorum.status == QuorumStatus::Quorate && quorum.required > 1 {
                 quorum.status = QuorumStatus::Lost;
             }
@@ -141,8 +142,9 @@ impl Quorum {
         quorum
     }
 
-    /// The quorum after the founding: a majority of the last known voters, so that a restart with a dead voter is
-    /// quorate at once. A voter counts while its agent is alive, and its server if that reports itself.
+    /// Computes the quorum after bootstrap as a majority of the last known voters, so that a cluster that restarts with
+    /// a dead voter is quorate immediately. A voter counts if its agent is active and its server is not reported as
+    /// down.
     fn after_founding(
         membership: &Membership,
         cluster: &Cluster,
@@ -212,7 +214,8 @@ impl Quorum {
         }
     }
 
-    /// The quorum before the founding: nothing votes yet, so it is always `forming`, counted against `expect`.
+    /// Computes the quorum before bootstrap. There are no voters yet, so the status is always `forming` and servers are
+    /// counted against `expect`.
     pub fn forming(membership: &Membership, expect: Option<NonZeroU16>) -> Self {
         Self::before_founding(membership, expect, &BTreeSet::new())
     }
@@ -260,7 +263,7 @@ impl Quorum {
         }
     }
 
-    /// Takes `next` as the state from now on; the index grows if it differs.
+    /// Replaces this status with `next`. If they differ, increments the index and returns true.
     pub fn update(&mut self, mut next: Self, now: Instant) -> bool {
         for missing in next.missing.iter_mut().filter(|missing| missing.status.is_some()) {
             let known = self.missing.iter().find(|known| known.id == missing.id);
@@ -285,19 +288,19 @@ mod tests {
         signing::fixture::key,
     };
 
-    /// One server, as others tell of it and as this node hears it.
+    /// The simulated condition of one server and its agent.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     enum Is {
         Well,
         /// Its agent is suspected; its server is up.
         Suspect,
-        /// Its agent is alive, and its server is silent.
+        /// The agent is alive, but its server is not responding.
         Serverless,
-        /// It is alive, and was not heard from of late.
+        /// The agent is alive according to gossip, but this node has had no recent contact with it.
         Unheard,
         Failed,
         Left,
-        /// Nobody has seen it since this agent started.
+        /// The agent has not been seen since this node started.
         Unknown,
     }
     use Is::{Failed, Left, Serverless, Suspect, Unheard, Unknown, Well};
@@ -341,7 +344,7 @@ mod tests {
         }
     }
 
-    /// The servers with an observer beside them, and those that were not heard from of late.
+    /// Builds a membership of these servers plus two observers, and the set of servers without recent contact.
     fn view(servers: &[Is]) -> (Membership, BTreeSet<NodeId>) {
         let seen = servers.iter().enumerate().filter(|(_, is)| **is != Unknown);
         let members = seen.map(|(number, is)| member(number, *is, Role::Server));
@@ -375,7 +378,7 @@ mod tests {
         }
     }
 
-    /// Every mixture of `count` servers.
+    /// Returns every combination of conditions for `count` servers.
     fn mixtures(count: u32) -> impl Iterator<Item = Vec<Is>> {
         (0..ALL.len().pow(count)).map(move |number| {
             (0..count).map(|place| ALL[number / ALL.len().pow(place) % ALL.len()]).collect()
@@ -397,7 +400,7 @@ mod tests {
                         None,
                     );
                     let number = |wanted: &[Is]| servers.iter().filter(|is| wanted.contains(is)).count();
-                    // Only a node whose view is old asks whom it has heard.
+                    // Recent contact matters only when the view is stale.
                     let alive = number(&[Well, Suspect]) + if is_old { 0 } else { number(&[Unheard]) };
                     let starting = if established { 0 } else { number(&[Serverless]) };
                     let status = match (alive * 2 > voters, (alive + starting) * 2 > voters) {

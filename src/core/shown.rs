@@ -1,14 +1,16 @@
-//! Text of others, as it is shown: characters that end a line, move a cursor, turn the direction of writing or cannot be seen are
-//! written as what they are.
+//! Escapes untrusted text for display. Line breaks, terminal control characters, bidirectional overrides and invisible
+//! characters are replaced by escape sequences.
 
 use std::borrow::Cow;
 
-/// True if a character may stand in a line of text: it is seen, and changes nothing of how others are.
+/// Returns true if a character is safe to print in a line of text: it is visible and does not affect how other
+/// characters are displayed.
 pub fn is_plain(char: char) -> bool {
     !char.is_control() && !is_hidden(char)
 }
 
-/// Line and paragraph separators, marks of direction (UAX #9), and characters without a width that are no part of any word.
+/// Returns true for line and paragraph separators, bidirectional formatting characters (UAX #9), and zero-width
+/// characters that are not needed to spell words.
 fn is_hidden(char: char) -> bool {
     matches!(
         char,
@@ -26,7 +28,7 @@ fn is_hidden(char: char) -> bool {
     )
 }
 
-/// The text with every such character as `\u{…}`.
+/// Returns the text with each control or invisible character escaped as `\u{…}`.
 pub fn shown(text: &str) -> Cow<'_, str> {
     if text.chars().all(is_plain) {
         return text.into();

@@ -1,5 +1,5 @@
-//! The key of a node, and what is signed with it: nobody speaks for another. A node's id is derived from its key, so that whoever
-//! sees a signature knows whose it is without asking anybody.
+//! Node keys and signed statements, which prevent one node from impersonating another. A node's id is derived from its
+//! public key, so a signature identifies its author without any key directory.
 
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fixture;
@@ -18,31 +18,31 @@ use zeroize::Zeroizing;
 
 use crate::node::{ClusterName, InvalidName, NodeId};
 
-/// Bytes of a secret key, and of a public one.
+/// Length of a secret or public key, in bytes.
 pub const KEY_LEN: usize = 32;
-/// Bytes of a signature.
+/// Length of a signature, in bytes.
 const SIGNATURE_LEN: usize = 64;
 
-/// Kind of a statement: what is signed as one is worth nothing as another.
+/// The kind of a signed statement, used for domain separation: a signature for one kind is invalid for every other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Domain {
-    /// A life of a node, and what the node says of itself in it.
+    /// A node's generation, with the metadata that it publishes in that generation.
     Life,
-    /// The goodbye of a life.
+    /// The leave message that ends a generation.
     Goodbye,
-    /// A message about the bootstrap, to one node.
+    /// A bootstrap message addressed to one node.
     Message,
-    /// A report about the server beside a node.
+    /// A node's report about its local server.
     Report,
-    /// An operator's word, at the node at which it was said.
+    /// An operator directive, signed by the node that received it from the operator.
     Word,
-    /// The end of an id, by its owner.
+    /// A node's permanent retirement of its own id.
     Retirement,
-    /// The acceptance of a founding in a ballot.
+    /// A Paxos acceptance of an initial configuration in a ballot.
     Acceptance,
-    /// The question whether a node's key is at an address.
+    /// A challenge that asks the process at an address to prove that it holds a node's key.
     Challenge,
-    /// The answer to it.
+    /// The response to such a key-ownership challenge.
     Proof,
 }
 
@@ -61,7 +61,8 @@ impl Domain {
         }
     }
 
-    /// The bytes that are signed: kind and cluster name with their lengths, so that no two statements share theirs.
+    /// Returns the bytes to sign: the statement kind and cluster name, each length-prefixed so that the encoding is
+    /// unambiguous, followed by the content.
     fn bytes(self, cluster: &ClusterName, content: &[u8]) -> Vec<u8> {
         let (kind, name) = (self.text(), cluster.as_str());
         let length = |text: &str| u8::try_from(text.len()).unwrap_or(u8::MAX);
@@ -69,7 +70,7 @@ impl Domain {
     }
 }
 
-/// The key pair of a node (Ed25519). It stands in the node's record; whoever has a copy of that is that node.
+/// A node's Ed25519 key pair. It is stored in the node's persistent state; anyone with a copy can impersonate the node.
 #[derive(Clone)]
 pub struct NodeKey(Arc<Pair>);
 
@@ -79,20 +80,20 @@ struct Pair {
 }
 
 impl NodeKey {
-    /// The key of these random bytes.
+    /// Creates a key pair from a random secret.
     pub fn new(secret: &Zeroizing<[u8; KEY_LEN]>) -> Self {
         let secret = SigningKey::from_bytes(secret);
         let id = id_of(secret.verifying_key().as_bytes());
         Self(Arc::new(Pair { secret, id }))
     }
 
-    /// The node whose key this is.
+    /// Returns the node id derived from this key.
     pub fn id(&self) -> NodeId {
         self.0.id
     }
 
-    /// A secret of its own for a purpose outside of this cluster's network. Nobody can tell the key from it, and nothing that is
-    /// signed with it is a word of this node.
+    /// Derives a separate secret for `purpose`, for use outside the gossip network. The secret does not reveal the node
+    /// key and cannot be used to sign as this node.
     pub fn derive(&self, purpose: &str) -> Zeroizing<[u8; KEY_LEN]> {
         let digest = Sha256::new()
             .chain_update("chronik-agent secret 1 ")
@@ -141,7 +142,7 @@ impl hash::Hash for NodeKey {
     }
 }
 
-/// The base64 of the secret's 32 bytes.
+/// Serialises the 32-byte secret key as base64.
 impl Serialize for NodeKey {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let text = Zeroizing::new(STANDARD.encode(self.0.secret.as_bytes()));
@@ -158,21 +159,21 @@ impl<'de> Deserialize<'de> for NodeKey {
     }
 }
 
-/// The id of the node that has this public key: its digest, as a UUID of version 8.
+/// Derives a node id from a public key: its SHA-256 digest, truncated to a version 8 UUID.
 fn id_of(key: &[u8; KEY_LEN]) -> NodeId {
     let digest = Sha256::new_with_prefix("chronik-agent node 1").chain_update(key).finalize();
     let first = digest.first_chunk().copied().unwrap_or_default();
     NodeId::try_from(*uuid::Builder::from_custom_bytes(first).as_uuid()).expect("a version is no zero")
 }
 
-/// A public key and a signature under it: 96 bytes.
+/// A signature together with the public key that verifies it, 96 bytes in total.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Seal {
     key: [u8; KEY_LEN],
     signature: [u8; SIGNATURE_LEN],
 }
 
-/// A signature that is not of what it stands under.
+/// The error returned when a signature does not match the statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the signature is not of this statement")]
 pub struct Forged;
@@ -181,10 +182,10 @@ impl Seal {
     /// Length on the wire, in bytes.
     pub(crate) const LEN: usize = KEY_LEN + SIGNATURE_LEN;
 
-    /// The node that signed this statement.
+    /// Verifies the signature and returns the id of the node that signed the statement.
     ///
     /// # Errors
-    /// Nobody did.
+    /// Fails if the public key or the signature is invalid.
     pub(crate) fn signer(
         &self,
         domain: Domain,
@@ -197,7 +198,7 @@ impl Seal {
         Ok(id_of(&self.key))
     }
 
-    /// Its bytes, the key first.
+    /// Encodes the public key followed by the signature.
     pub(crate) fn to_bytes(self) -> [u8; Self::LEN] {
         let mut bytes = [0; Self::LEN];
         bytes[..KEY_LEN].copy_from_slice(&self.key);
@@ -205,7 +206,7 @@ impl Seal {
         bytes
     }
 
-    /// The seal of these bytes.
+    /// Decodes a public key followed by a signature, without verifying either.
     pub(crate) fn from_bytes(bytes: &[u8; Self::LEN]) -> Self {
         let (mut key, mut signature) = ([0; KEY_LEN], [0; SIGNATURE_LEN]);
         key.copy_from_slice(&bytes[..KEY_LEN]);
@@ -214,7 +215,7 @@ impl Seal {
     }
 }
 
-/// A byte string of 96.
+/// Encodes the public key and signature as a 96-byte CBOR byte string.
 impl<C> Encode<C> for Seal {
     fn encode<W: minicbor::encode::Write>(
         &self,
@@ -234,34 +235,34 @@ impl<'b, C> Decode<'b, C> for Seal {
 
 /// Content that a node can sign.
 pub trait Statement: Encode<()> + for<'b> Decode<'b, ()> {
-    /// Kind of it.
+    /// The statement kind under which this type is signed.
     const DOMAIN: Domain;
 }
 
-/// A statement with the name of the node whose word it is. There is none that its node has not signed: it is made with the key, or
-/// read and verified.
+/// A signed statement and the id of its signer. The signature is always valid, because a value can only be created by
+/// signing or by verifying during decoding.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Signed<T> {
     content: T,
     signer: NodeId,
     cluster: ClusterName,
-    /// The content as it was signed: with fields that only a later version knows.
+    /// The exact bytes that were signed, including any fields that only a later version understands.
     bytes: Vec<u8>,
     seal: Seal,
 }
 
 impl<T> Signed<T> {
-    /// The node whose word it is.
+    /// Returns the id of the node that signed the statement.
     pub fn signer(&self) -> NodeId {
         self.signer
     }
 
-    /// The name of the cluster that it is about.
+    /// Returns the name of the cluster that the statement was signed for.
     pub fn cluster(&self) -> &ClusterName {
         &self.cluster
     }
 
-    /// The encoded statement, including fields that `T` does not have.
+    /// Returns the encoded statement, including fields that `T` does not have.
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -300,7 +301,7 @@ impl<T> std::ops::Deref for Signed<T> {
     }
 }
 
-/// A statement that is not believed.
+/// The reason that a signed statement was rejected.
 #[derive(Debug, thiserror::Error)]
 enum Unreadable {
     #[error(transparent)]
@@ -311,16 +312,17 @@ enum Unreadable {
     Content(#[from] minicbor::decode::Error),
 }
 
-/// The node of which a sealed statement claims to be, and what it says. Nothing is verified: it tells whether that is worth the while.
+/// Returns the claimed signer and content of an encoded statement without verifying the signature, so that the caller
+/// can decide whether verification is worth its cost.
 ///
 /// # Errors
-/// It is no such statement.
+/// Fails if the bytes do not decode as a statement of this type.
 pub(crate) fn claimed<T: Statement>(bytes: &[u8]) -> Result<(NodeId, T), minicbor::decode::Error> {
     let sealed: Sealed = minicbor::decode(bytes)?;
     Ok((id_of(&sealed.seal.key), minicbor::decode(&sealed.bytes)?))
 }
 
-/// A statement as it travels and lies on disk.
+/// The encoding of a signed statement on the wire and on disk.
 #[derive(Encode, Decode)]
 struct Sealed {
     #[n(0)]
@@ -347,7 +349,7 @@ impl<'b, C, T: Statement> Decode<'b, C> for Signed<T> {
     }
 }
 
-/// The base64 of what travels.
+/// Serialises the statement as the base64 of its wire encoding.
 impl<T: Statement> Serialize for Signed<T> {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         use serde::ser::Error as _;

@@ -1,6 +1,6 @@
-//! Bytes on the network: the envelope around every datagram and every frame, read before the engine or any codec sees
-//! a byte. It carries a version, and the cluster's name, so that clusters never merge. Agents without a key use that
-//! of `plain`, agents with one that of `sealed`.
+//! The envelope around every UDP datagram and TCP frame, which is checked before foca or any codec sees the payload. It
+//! carries a version and binds the packet to the cluster name, so that clusters never merge. `plain` implements the
+//! unencrypted envelope and `sealed` the encrypted one.
 
 mod error;
 #[cfg(any(test, fuzzing))]
@@ -35,13 +35,13 @@ use crate::node::ClusterName;
 
 pub use crate::compat::wire::*;
 
-/// This agent's end of the network: it wraps and unwraps packets, and remembers which ones it has seen. Without a key
-/// it is no more than [`seal`] and [`open`].
+/// Wraps and unwraps this agent's packets, and tracks received ones for replay protection. Without a gossip key it only
+/// calls [`seal`] and [`open`].
 #[derive(Debug)]
 pub(crate) struct Wire {
     cluster: ClusterName,
     sealer: Option<Sealer>,
-    /// Latest packet that came in answer from each address, to be named in the next request there.
+    /// Id of the latest response from each address. The next request to that address quotes it as proof of freshness.
     proofs: BTreeMap<SocketAddr, PacketId>,
     /// Peers whose last packet used a key other than our primary. Replies to them use that key, so that a peer that
     /// missed a rotation can still take part while we hold its key.
@@ -58,7 +58,7 @@ impl Wire {
         }
     }
 
-    /// Bytes of the envelope of agents without a key.
+    /// Returns the overhead of the unencrypted envelope, in bytes.
     pub(crate) fn plain_envelope(&self) -> usize {
         plain::overhead(&self.cluster)
     }
@@ -67,17 +67,18 @@ impl Wire {
         &self.cluster
     }
 
-    /// Its keys, if it has any.
+    /// Returns the gossip keyring, or `None` if encryption is off.
     pub(crate) fn keyring(&self) -> Option<&Keyring> {
         self.sealer.as_ref().map(Sealer::keyring)
     }
 
-    /// The gate before long frames: it tells from their first bytes that the sender has one of the keys.
+    /// Returns a filter that checks from the first bytes of a long frame whether its sender holds one of the gossip
+    /// keys.
     pub(crate) fn gate(&self) -> Gate {
         Gate { cluster: self.cluster.clone(), keyring: self.keyring().cloned() }
     }
 
-    /// Uses other keys from now on; without effect if it had none.
+    /// Replaces the keyring. Has no effect if encryption is off.
     pub(crate) fn set_keyring(&mut self, keyring: Keyring) {
         if let Some(sealer) = &mut self.sealer {
             self.other_keys.retain(|_, key| keyring.get(*key).is_some() && *key != keyring.sending().id());
@@ -85,7 +86,7 @@ impl Wire {
         }
     }
 
-    /// The keys to try at an address, the likeliest last; none if this agent has no key.
+    /// Returns the keys to try for an address, with the most likely one last. Empty if encryption is off.
     pub(crate) fn keys_for(&self, to: SocketAddr) -> Vec<KeyId> {
         let mut keys: Vec<_> = self.keyring().map(|keyring| keyring.ids().collect()).unwrap_or_default();
         keys.reverse();
@@ -96,7 +97,7 @@ impl Wire {
         keys
     }
 
-    /// Notes the key that the agent at `addr`, which was heard a moment ago, uses and so understands.
+    /// Records which key the agent at `addr` has just used, so that packets to it use a key that it can decrypt.
     pub(crate) fn note_key(&mut self, addr: SocketAddr, origin: Option<Origin>) {
         let (Some(sealer), Some(Origin { key, .. })) = (&self.sealer, origin) else { return };
         if key == sealer.keyring().sending().id() {
@@ -111,7 +112,7 @@ impl Wire {
         self.wrap(self.other_keys.get(&to).copied(), kind, payload, None)
     }
 
-    /// Wraps the answer to a request, under the key of the request.
+    /// Wraps the response to a request, encrypting it with the same key as the request.
     pub(crate) fn seal_reply(&mut self, kind: Kind, payload: &[u8], request: Option<Origin>) -> Bytes {
         let (key, packet) = (request.map(|origin| origin.key), request.map(|origin| origin.packet));
         self.wrap(key, kind, payload, packet)
@@ -124,7 +125,7 @@ impl Wire {
         }
     }
 
-    /// Wraps a request to the agent at `to`; returns its identity, too, to which the answer is bound.
+    /// Wraps a request to the agent at `to`. Also returns the packet id, to which the response will be bound.
     pub(crate) fn seal_request(
         &mut self,
         to: SocketAddr,
@@ -177,7 +178,8 @@ impl Wire {
         Ok(Opened { kind, payload: payload.into_owned().into(), origin })
     }
 
-    /// Unwraps a frame where it lies: a request, or the answer to that request and no other.
+    /// Unwraps a frame in place. If `request` is given, an encrypted frame is accepted only as the response to that
+    /// request.
     pub(crate) fn open_whole<'a>(
         &self,
         packet: &'a mut [u8],
@@ -197,7 +199,8 @@ impl Wire {
         Ok(Opened { kind, payload: payload.into(), origin: None })
     }
 
-    /// Checks whether the datagram of that origin is new, and marks it as seen, unless its sender is a stranger.
+    /// Checks a datagram against its sender's replay window and marks it as seen. Records nothing if the sender is
+    /// unknown.
     pub(crate) fn check_and_mark(&mut self, origin: Option<Origin>) -> Freshness {
         match (&mut self.sealer, origin) {
             (Some(sealer), Some(origin)) => sealer.check_and_mark(origin.packet),
@@ -205,7 +208,8 @@ impl Wire {
         }
     }
 
-    /// Notes that an answer of that origin came from `from`: its sender runs now.
+    /// Records a response from `from`, which proves that its sender is currently running. Keeps its packet id as the
+    /// freshness proof for the next request.
     pub(crate) fn note_answer(&mut self, from: SocketAddr, origin: Option<Origin>) {
         let Some(Origin { packet, .. }) = origin else { return };
         self.admit(origin);
@@ -216,15 +220,15 @@ impl Wire {
         self.proofs.insert(from, packet);
     }
 
-    /// Notes that the sender of that origin runs now; everything it sent before is old.
+    /// Starts replay tracking for a sender that is known to be running. All its earlier packets count as replays.
     pub(crate) fn admit(&mut self, origin: Option<Origin>) {
         if let (Some(sealer), Some(origin)) = (&mut self.sealer, origin) {
             sealer.admit(origin.packet);
         }
     }
 
-    /// Admits a request if it is new: it names a packet that this process has sent, and one sent since this process
-    /// last forgot a sender if its own sender is unknown.
+    /// Checks that a request is not a replay. It must quote the id of a packet sent by this process. If its sender is
+    /// unknown, that packet must have been sent after the last eviction of a sender from the replay table.
     pub(crate) fn admit_request<'a>(&mut self, opened: &'a Opened<'_>) -> Admitted<'a> {
         match (&mut self.sealer, opened.origin) {
             (Some(sealer), Some(origin)) => sealer.admit_request(origin.packet, &opened.payload),

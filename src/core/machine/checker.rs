@@ -1,8 +1,9 @@
-//! Model check of the rule that an agent never bootstraps beside an incompatible peer. It runs the whole machine, with real packets,
-//! through every short sequence of events at one seed.
+//! Model check of the rule that an agent never bootstraps while an incompatible peer is among its seeds. It runs the
+//! whole machine, with real packets, through every short sequence of events at one seed.
 //!
-//! Safety: no bootstrap happens while the seed is listed, is not declared gone, and either has an unfinished first dial or has shown
-//! that it is incompatible. Liveness: in every other case the agent bootstraps once the patience has run out.
+//! Safety: no bootstrap happens while the seed is listed, is not declared gone, and either has an unfinished first dial
+//! or has shown that it is incompatible. Liveness: in every other case the agent bootstraps once the seed timeout has
+//! expired.
 
 use std::{
     collections::BTreeSet,
@@ -27,7 +28,7 @@ use crate::{
     wire::{self, Admitted, Encryption, Key, Keyring, Kind, Wire},
 };
 
-/// Longer than the patience and the settle time together.
+/// A wait that is longer than the seed timeout and the settle time together.
 const LONG: Duration = Duration::from_secs(13);
 const TAKEN: &[u8] = b"\x82\x03\x80";
 /// The reply of an agent that speaks protocols 3 to 4.
@@ -55,9 +56,9 @@ enum Occupant {
 enum Step {
     /// Time passes while the dials stay open.
     Wait,
-    /// The occupant answers all dials.
+    /// The program at the seed's address answers all dials.
     Answer,
-    /// The occupant is stopped, and all dials are refused.
+    /// The program at the seed's address is stopped, and all dials are refused.
     Refuse,
     Delist,
     Vouch,
@@ -65,13 +66,13 @@ enum Step {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
-    /// A closed connection is not followed by the probe.
+    /// Injected bug: a closed connection is not followed by a protocol version probe.
     NoProbe,
-    /// The patience runs out although the seed's dial is still open.
+    /// Injected bug: the seed timeout expires although the seed's dial is still open.
     IgnoresOpenDial,
-    /// A finding is withdrawn when the peer goes down.
+    /// Injected bug: a peer's incompatibility is forgotten when the peer goes down.
     ForgetsWhenDown,
-    /// An unauthenticated response counts although there is a key.
+    /// Injected bug: an unauthenticated response is trusted although a gossip key is configured.
     TrustsStranger,
 }
 
@@ -101,7 +102,7 @@ fn gossip(number: u8, is_keyed: bool, now: Instant) -> Gossip {
     Gossip::new(settings, now).unwrap()
 }
 
-/// An agent that is the only founder, and its seed.
+/// The modelled system: an agent that is the only founder, and the program at its one seed address.
 struct World {
     machine: Machine,
     now: Instant,
@@ -153,7 +154,7 @@ impl World {
         self.machine.bootstrap.cluster().is_some()
     }
 
-    /// The occupant's response, or `None` if it closes the connection.
+    /// Returns the seed's response to a dial, or `None` if it closes the connection.
     fn respond(&mut self, dial: &Dial) -> Option<Bytes> {
         let reply = match self.occupant {
             Occupant::NotAnAgent => return None,

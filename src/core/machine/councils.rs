@@ -1,4 +1,4 @@
-//! The talk about the members of servers, joined with what gossip and the founding know.
+//! Connects the membership RPC to the gossip and bootstrap state that it needs to answer requests.
 
 use std::time::Instant;
 
@@ -10,7 +10,7 @@ use crate::{
     node::NodeId,
 };
 
-/// The account of this node itself.
+/// Builds this node's status report for the membership RPC: the local server's state and ordinal.
 pub(super) fn own_account(bootstrap: &Bootstrap, now: Instant) -> Account {
     let is_lost = |reason: &Reason| matches!(reason, Reason::ServerStateLost { .. });
     let server = match (bootstrap.attestation(), bootstrap.server_comes(now)) {
@@ -22,13 +22,14 @@ pub(super) fn own_account(bootstrap: &Bootstrap, now: Instant) -> Account {
     Account::of(server, bootstrap.number_on_disk())
 }
 
-/// The way to a member, as its last probe has shown it; none to one that is gone.
+/// Returns the path and round-trip time to a member, as measured by probes, or `None` if it has failed or left.
 pub fn way_to(member: &Member) -> Option<Way> {
     let rtt_us = member.rtt.map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX));
     member.status.is_active().then_some(Way { to: member.id, by: member.reach, rtt_us })
 }
 
-/// Takes in a message of another node, if it is one of the talk, by what is known at this moment.
+/// Passes a peer's message to the membership RPC with a snapshot of the current state. Returns `Taken::Foreign` if the
+/// message belongs to another protocol.
 pub(super) fn take(
     council: &mut Council,
     (gossip, membership, bootstrap): (&Gossip, &Membership, &Bootstrap),

@@ -1,4 +1,4 @@
-//! The news that each half has for the other, and for readers.
+//! Passes information between gossip and bootstrap, and refreshes the views that API readers see.
 
 use std::{sync::Arc, time::Instant};
 
@@ -34,7 +34,7 @@ impl Machine {
         self.review.mark_seen(self.membership.index);
     }
 
-    /// Tells the other members of the cluster that is known here.
+    /// Publishes this node's bootstrap summary in its gossip metadata, if it has changed.
     pub(super) fn tell_news(&mut self, now: Instant) {
         let cluster = self.bootstrap.cluster();
         let news = FoundingNews {
@@ -58,10 +58,10 @@ impl Machine {
         }
     }
 
-    /// Announces these endpoints and tags from now on.
+    /// Replaces the endpoints and tags that this node advertises.
     ///
     /// # Errors
-    /// They are too large to travel; nothing has changed.
+    /// Fails, changing nothing, if the metadata would be too large to gossip.
     pub fn announce(
         &mut self,
         endpoints: Endpoints,
@@ -80,7 +80,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Takes the zone in which a provider sees this node for its tag `zone`, unless it has one.
+    /// Sets this node's `zone` tag to the zone reported by a discovery provider, unless the tag is already set.
     pub fn note_zone(&mut self, zone: &str, now: Instant) {
         let Metadata { endpoints, mut tags, .. } = self.gossip.own_metadata().clone();
         let Ok(key) = "zone".parse() else { return };
@@ -93,12 +93,13 @@ impl Machine {
         }
     }
 
-    /// The account of this node itself, as others would be given it.
+    /// Returns this node's status report, as it would be sent to other agents over the membership RPC.
     pub fn account(&self, now: Instant) -> Account {
         councils::own_account(&self.bootstrap, now)
     }
 
-    /// Brings time and way of the last contact with each member up to date, in a membership that is otherwise unchanged.
+    /// Refreshes each member's contact details (such as last contact and reachability) in the cached view, without
+    /// changing the view's version.
     pub fn refresh_contact(&mut self) {
         for member in self.membership.members.values_mut() {
             self.gossip.refresh_contact(member);
@@ -120,14 +121,14 @@ impl Machine {
         self.quorum.update(quorum, now);
     }
 
-    /// The proof of the founding, the one that readers have already if it is the same.
+    /// Returns the bootstrap certificate, reusing the already published `Arc` if the certificate is unchanged.
     fn shown_certificate(&self) -> Option<Arc<Certificate>> {
         let certificate = self.bootstrap.certificate()?;
         let shown = self.founding.certificate.as_ref().filter(|shown| ***shown == *certificate);
         Some(shown.cloned().unwrap_or_else(|| Arc::new(certificate.clone())))
     }
 
-    /// Takes over the members that have changed.
+    /// Copies changed members from gossip into the cached membership view.
     pub(super) fn follow_gossip(&mut self) {
         while let Some(id) = self.gossip.poll_change() {
             match self.gossip.member(id) {

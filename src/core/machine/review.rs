@@ -1,49 +1,50 @@
-//! The time to look again at what gossip knows, and at what has come of it.
+//! Tracks when bootstrap's view of the membership, and the views for API readers, need to be recomputed.
 
 use std::time::{Duration, Instant};
 
 /// Interval at which ages (last contact, server heartbeat) are re-evaluated.
 const AGES: Duration = Duration::from_secs(1);
 
-/// Marks of what was looked at, and when.
+/// Dirty flags and timestamps that decide what to recompute after a batch of input.
 #[derive(Debug)]
 pub(super) struct Review {
-    /// Version of the membership that the founding has seen; `None` if it is to look again in any case.
+    /// Version of the membership last passed to bootstrap. `None` forces it to be passed again.
     seen: Option<u64>,
     /// Time at which ages were last evaluated.
     aged_at: Instant,
-    /// Set if the answers for readers must be made anew at the end of this input.
+    /// Set if the views for API readers must be recomputed at the end of the current batch of input.
     outdated: bool,
 }
 
-/// Reason to look at the membership.
+/// The reason, if any, to re-evaluate the membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Look {
-    /// It has changed.
+    /// The membership has changed, or a re-evaluation was requested.
     Changed,
-    /// Ages are due; they may have changed.
+    /// The membership is unchanged, but time-dependent values such as the age of the last contact are due for a check.
     Aged,
-    /// Neither.
+    /// No re-evaluation is needed.
     NotDue,
 }
 
 impl Review {
-    /// Nothing was looked at yet.
+    /// Creates the initial state, in which everything needs to be computed.
     pub(super) fn new(now: Instant) -> Self {
         Self { seen: None, aged_at: now, outdated: true }
     }
 
-    /// Has the answers made anew at the end of this input.
+    /// Requests that the views for API readers be recomputed at the end of the current batch of input.
     pub(super) fn mark_outdated(&mut self) {
         self.outdated = true;
     }
 
-    /// Has the membership looked at again, though its version is the same.
+    /// Forces the membership to be re-evaluated even if its version is unchanged.
     pub(super) fn look_again(&mut self) {
         self.seen = None;
     }
 
-    /// The reason to look at the membership of version `index` now. Contact grows old without any change of it.
+    /// Returns whether and why the membership at version `index` needs re-evaluating now. This is also due
+    /// periodically, because the last contact with a member ages without any version change.
     pub(super) fn look(&mut self, index: u64, now: Instant) -> Look {
         let is_fresh = self.seen == Some(index) && now.duration_since(self.aged_at) < AGES;
         if is_fresh {
@@ -53,13 +54,13 @@ impl Review {
         if self.seen == Some(index) { Look::Aged } else { Look::Changed }
     }
 
-    /// Takes note that the founding has seen the membership of version `index`.
+    /// Records that the membership at version `index` has been passed to bootstrap.
     pub(super) fn mark_seen(&mut self, index: u64) {
         self.seen = Some(index);
         self.outdated = true;
     }
 
-    /// True if the answers are to be made anew; they count as such from here on.
+    /// Returns true if the views for API readers must be recomputed, and clears that flag.
     pub(super) fn take_outdated(&mut self) -> bool {
         std::mem::take(&mut self.outdated)
     }

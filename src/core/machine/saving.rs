@@ -1,11 +1,11 @@
-//! Records to save, and this node's latest start.
+//! Defines pending writes of the node's persistent state, and tracks whether the current epoch is on disk.
 
 use crate::{
     bootstrap::{NodeRecord, Unsaved},
     node::Epoch,
 };
 
-/// A record to save.
+/// A pending write of the node's persistent state.
 #[derive(Debug)]
 pub struct Save {
     epoch: Epoch,
@@ -13,13 +13,13 @@ pub struct Save {
 }
 
 impl Save {
-    /// The record to write.
+    /// Returns the record to write to disk.
     pub fn record(&self) -> NodeRecord {
         NodeRecord { epoch: self.epoch, founding: self.founding.record().clone() }
     }
 }
 
-/// The latest start of this node; one that is later than on disk waits to be saved.
+/// This node's current epoch, and whether it has been written to disk.
 #[derive(Debug)]
 pub(super) struct Start {
     epoch: Epoch,
@@ -27,27 +27,27 @@ pub(super) struct Start {
 }
 
 impl Start {
-    /// A start that is on disk.
+    /// Creates the state for an epoch that is already on disk.
     pub(super) fn saved(epoch: Epoch) -> Self {
         Self { epoch, saved: true }
     }
 
-    /// Takes note of a later start.
+    /// Switches to a later epoch, which has not been saved yet.
     pub(super) fn begin(&mut self, epoch: Epoch) {
         *self = Self { epoch, saved: false };
     }
 
-    /// True if it is not on disk.
+    /// Returns true if the current epoch is not on disk yet.
     pub(super) fn is_unsaved(&self) -> bool {
         !self.saved
     }
 
-    /// The record of this start and a founding.
+    /// Combines the current epoch and the unsaved bootstrap state into one pending write.
     pub(super) fn save(&self, founding: Unsaved) -> Save {
         Save { epoch: self.epoch, founding }
     }
 
-    /// Takes note that a record is saved; returns its part of the founding.
+    /// Records that a write has completed, and returns its bootstrap part.
     pub(super) fn note_saved(&mut self, save: Save) -> Unsaved {
         self.saved |= save.epoch == self.epoch;
         save.founding

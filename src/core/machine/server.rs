@@ -1,40 +1,45 @@
-//! The server beside this agent, as far as it speaks.
+//! Tracks the local server's reports and heartbeats, and derives from them whether it is running.
 
 use std::time::{Duration, Instant};
 
 use crate::bootstrap::{Server, ServerReport};
 
-/// Time for which a server that reports itself counts as running: three of the heartbeats of ten seconds that the
-/// documentation asks for.
+/// How long the local server counts as running after a heartbeat: three times the documented heartbeat interval of ten
+/// seconds.
 const UP_FOR: Duration = Duration::from_secs(30);
-/// Time between two notes of how far a running server has come, each of which is written to disk and told to all: the first, since what
-/// is young changes fast, and the longest, to which it doubles.
+/// Initial and maximum interval between recordings of a running server's progress counter. Each recording is written to
+/// disk and gossiped. The interval starts short, because a newly started server changes quickly, and doubles up to the
+/// maximum.
 const NOTED_EVERY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
-/// The server's last report.
+/// The local server's last report and liveness.
 #[derive(Debug, Default)]
 pub(super) struct ServerBeside {
     last: Option<Heartbeat>,
-    /// Set while the server was asked and gave no answer.
+    /// Set while the server is not responding to polls.
     is_silent: bool,
 }
 
 #[derive(Debug)]
 struct Heartbeat {
-    /// The report, with the number that was noted last.
+    /// The latest report, with its progress counter (`starts`) held at the last recorded value.
     report: ServerReport,
     at: Instant,
-    /// Set once this server has said the same twice: a report is a heartbeat only if it is repeated.
+    /// Set once this server has sent the same report twice. Only repeated reports count as heartbeats.
     beats: bool,
-    /// The number that the server has reached since.
+    /// The latest progress counter that the server reported, which may not have been recorded yet.
     reached: Option<u64>,
-    /// Time of the next note, and the pause after that.
+    /// Time at which the progress counter is next recorded, and the interval that follows.
     next_note: (Instant, Duration),
 }
 
 impl ServerBeside {
-    /// Takes in a report; returns it as it is to be noted, and what is to be noted before it. A number that grows all the time is noted now
-    /// and then, and before any word that the server did not say while it ran on: its data may have been replaced by a backup.
+    /// Handles a report from the local server. Returns an optional earlier report to record first, and the report to
+    /// record now.
+    ///
+    /// A steadily growing progress counter is recorded only periodically. If the report does not continue the server's
+    /// previous run, the highest counter seen so far is recorded first, because the server's data may have been
+    /// restored from a backup.
     pub(super) fn note(
         &mut self,
         report: ServerReport,
@@ -65,7 +70,7 @@ impl ServerBeside {
         (before, report)
     }
 
-    /// Takes in that it was asked and gave no answer.
+    /// Records that the server did not respond to polling.
     pub(super) fn note_silence(&mut self) {
         self.is_silent = true;
     }
@@ -78,7 +83,8 @@ impl ServerBeside {
         }
     }
 
-    /// True if it counts as running; `None` if it never spoke, or has not repeated what it said, and was not asked.
+    /// Returns whether the server counts as running. Returns `None` if that is unknown, because it has neither sent
+    /// heartbeats nor failed to answer a poll.
     pub(super) fn is_up(&self, now: Instant) -> Option<bool> {
         if self.is_silent {
             return Some(false);
@@ -87,7 +93,7 @@ impl ServerBeside {
         Some(now.duration_since(*at) <= UP_FOR)
     }
 
-    /// The server for readers.
+    /// Returns the server's last report and liveness for API readers, or `None` if it has never reported.
     pub(super) fn status(&self, now: Instant) -> Option<Server> {
         let Heartbeat { report, .. } = self.last.as_ref()?;
         Some(Server { report: report.clone(), up: self.is_up(now) })

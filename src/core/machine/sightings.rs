@@ -1,4 +1,4 @@
-//! Sightings: what gossip and the providers know of other servers, as the founding wants to see it.
+//! Builds bootstrap's view of its peers (`Sightings`) from the gossip membership and the seed list.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,23 +15,24 @@ use crate::{
     node::{NodeId, Role, Tags},
 };
 
-/// Shortest time for which contact counts as direct.
+/// Minimum time for which a member counts as in direct contact after a message from it.
 const DIRECT_FOR: Duration = Duration::from_secs(5);
-/// Most members whose contact is looked at after each input; that of more is seen with the ages, once a second.
+/// Largest cluster in which direct contact is re-evaluated after every input. In larger clusters it is re-evaluated
+/// once a second.
 const WATCHED: usize = 64;
-/// Largest number of silent seeds that are dialled at once before a bootstrap: half of the streams that may be open. Longer lists are
-/// left to the join loop.
+/// Maximum number of unresponsive seeds that are dialled at once before a bootstrap: half the limit on open streams.
+/// Longer lists are left to the join loop.
 const MAX_CHECKED: usize = 32;
 
-/// Addresses that the providers list.
+/// The seed addresses returned by discovery providers, each with its providers and the time it was first listed.
 pub(super) type Seeds = BTreeMap<SocketAddr, Listed>;
 
-/// An address that a provider lists.
+/// An address returned by a discovery provider.
 #[derive(Debug, Clone)]
 pub struct Seed {
-    /// The address.
+    /// The seed's gossip address.
     pub addr: SocketAddr,
-    /// Name of the provider, for people.
+    /// Name of the provider, for display.
     pub by: Arc<str>,
 }
 
@@ -41,7 +42,8 @@ impl From<SocketAddr> for Seed {
     }
 }
 
-/// Takes over what the providers list now; an address that was listed before has been since then.
+/// Builds the new seed list from the providers' results. An address that was already in `known` keeps the time at which
+/// it was first listed.
 pub(super) fn list(known: &Seeds, seeds: impl IntoIterator<Item = Seed>, now: Instant) -> Seeds {
     let mut listed = Seeds::new();
     for Seed { addr, by } in seeds {
@@ -52,22 +54,23 @@ pub(super) fn list(known: &Seeds, seeds: impl IntoIterator<Item = Seed>, now: In
     listed
 }
 
-/// The seeds that are waited for.
+/// The conditions that determine which seeds bootstrap waits for, and for how long.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Awaited {
-    /// Set while a provider has not answered at all.
+    /// Set while any discovery provider has yet to return its first result.
     pub(super) unheard_providers: bool,
-    /// Set if seeds of the other family than this node's are waited for, too.
+    /// Set if bootstrap also waits for seeds whose IP address family differs from this node's.
     pub(super) both_families: bool,
-    /// Time for which the bootstrap waits for a silent seed.
+    /// How long bootstrap waits for an unresponsive seed.
     pub(super) patience: Duration,
 }
 
 impl Awaited {
-    /// The silent seeds that must be dialled before a bootstrap, each with the earliest time at which that dial may have ended.
+    /// Returns the unresponsive seeds that must be dialled before a bootstrap, each with the earliest completion time
+    /// at which a dial counts.
     ///
-    /// Each is dialled when it is listed, and again after 70 % of the patience in case its agent was restarting. The remaining 30 %
-    /// cover a connection timeout, so a dead seed does not delay the bootstrap further.
+    /// Each seed is dialled when it is first listed, and again after 70 % of the seed timeout in case its agent was
+    /// restarting. The remaining 30 % covers a connection timeout, so a dead seed does not delay the bootstrap further.
     pub(super) fn checks(&self, silent: &Seeds, now: Instant) -> Vec<(SocketAddr, Instant)> {
         if silent.len() > MAX_CHECKED {
             return Vec::new();
@@ -80,21 +83,21 @@ impl Awaited {
     }
 }
 
-/// Facts from which sightings are made.
+/// The borrowed state from which bootstrap's view of its peers is built.
 #[derive(Clone, Copy)]
 pub(super) struct Lookout<'a> {
     pub(super) gossip: &'a Gossip,
     pub(super) membership: &'a Membership,
     pub(super) seeds: &'a Seeds,
-    /// Nodes that operators have forgotten.
+    /// Nodes that operators have removed with `forget`.
     pub(super) forgotten: &'a BTreeMap<NodeId, LastLife>,
     pub(super) awaited: Awaited,
-    /// Address of another agent that has this node's id.
+    /// Address of another agent that is using this node's id, if one was detected.
     pub(super) duplicate: Option<SocketAddr>,
 }
 
 impl Lookout<'_> {
-    /// Everything that gossip and the providers know and that matters to the founding.
+    /// Collects everything that bootstrap needs to know about other nodes and seeds.
     pub(super) fn sightings(&self, now: Instant) -> Sightings {
         let me = self.gossip.me().id;
         let members = &self.membership.members;
@@ -102,7 +105,7 @@ impl Lookout<'_> {
         let nodes: BTreeMap<_, _> = others.map(|member| (member.id, self.sighting(member, now))).collect();
         let unanswered = self.unanswered();
         let replaced = |member: &Member| {
-            // Its address belongs to another member now, or did after it: that process is gone, and its record with it.
+            // Another member has since taken over the address, so the old process and its persistent state are gone.
             let came_after = |other: &Member| {
                 other.id != member.id
                     && other.addr == member.addr
@@ -122,7 +125,8 @@ impl Lookout<'_> {
         }
     }
 
-    /// True if a member's contact, or the silence of a seed, has changed with the time alone since `bootstrap` saw it.
+    /// Returns true if the contact level of any member, or the set of unresponsive seeds, differs from what `bootstrap`
+    /// last saw. Both can change through the passage of time alone.
     pub(super) fn has_aged(&self, bootstrap: &Bootstrap, now: Instant) -> bool {
         let seen = bootstrap.sightings();
         let me = self.gossip.me().id;
@@ -133,7 +137,8 @@ impl Lookout<'_> {
         !self.membership.members.values().all(same) || self.unanswered() != seen.unanswered_seeds
     }
 
-    /// True if this node waits to found and has heard a member itself that `bootstrap` knows by rumour: that may be all it waits for.
+    /// Returns true if this node is waiting to bootstrap and now has direct contact with a member that `bootstrap`
+    /// knows only second-hand. That contact may be the last missing precondition.
     pub(super) fn has_met(&self, bootstrap: &Bootstrap, now: Instant) -> bool {
         let (members, seen) = (&self.membership.members, &bootstrap.sightings().nodes);
         let is_met = |member: &Member| {
@@ -174,8 +179,9 @@ impl Lookout<'_> {
         }
     }
 
-    /// The addresses that a provider lists and from which no agent has answered, nor had one that is forgotten. Those of another family than ours are left
-    /// out unless they are waited for: a name that resolves to both lists each server twice.
+    /// Returns the seeds from which no agent has responded, excluding the addresses of members and of nodes removed
+    /// with `forget`. By default, seeds of the other IP address family are excluded too, because a dual-stack DNS name
+    /// lists each server twice.
     fn unanswered(&self) -> Seeds {
         let here = self.gossip.me().addr();
         let forgotten = self.forgotten.values().map(|last| last.addr);
@@ -194,14 +200,15 @@ impl Lookout<'_> {
     }
 }
 
-/// Time for which contact counts as direct in a cluster of so many members, each of which is probed once in a round.
+/// Returns how long a member counts as in direct contact after a message from it: three full probe rounds for this
+/// cluster size, with a lower limit.
 pub(super) fn direct_for(probe_period: Duration, members: usize) -> Duration {
     let round = probe_period * u32::try_from(members).unwrap_or(u32::MAX);
     DIRECT_FOR.max(round * 3)
 }
 
-/// True if a member may have a vote: a server that has not said otherwise, or a node of which only others have told. Whoever has
-/// said goodbye gives none any more.
+/// Returns true if a member must be counted as a possible voter in bootstrap: a server that has not ruled out voting,
+/// or a node whose metadata has not arrived yet. A server that has left counts only if it has already voted.
 fn may_vote(member: &Member) -> bool {
     let has_said_nothing = member.id.is_printed_as(member.name.as_str());
     let FoundingNews { may_vote, has_voted, .. } = member.founding;
@@ -209,7 +216,7 @@ fn may_vote(member: &Member) -> bool {
     has_said_nothing || (member.role == Role::Server && if is_leaving { has_voted } else { may_vote })
 }
 
-/// Zone of a node: the tag by which founders are spread.
+/// Returns a node's `zone` tag, which is used to spread founders across zones.
 pub fn zone_of(tags: &Tags) -> Option<String> {
     tags.iter().find(|(key, _)| key.as_str() == "zone").map(|(_, zone)| zone.clone())
 }

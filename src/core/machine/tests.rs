@@ -1,4 +1,4 @@
-//! Both halves of one agent, joined: what the founding is shown of the others, and what readers are told.
+//! Tests of the combined gossip and bootstrap machine: what bootstrap learns about peers, and what API readers see.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ fn metadata(name: &str) -> Metadata {
     }
 }
 
-/// The gossip of node 0, which has heard from nobody.
+/// Returns the gossip state of node 0, which has had no contact with any peer.
 fn gossip(now: Instant) -> Gossip {
     let settings = Settings {
         cluster: "test".parse().unwrap(),
@@ -68,7 +68,7 @@ fn machine(now: Instant) -> Machine {
     machine_of(3, now)
 }
 
-/// A machine that expects so many founders.
+/// Returns a machine that expects `expect` founders.
 fn machine_of(expect: u16, now: Instant) -> Machine {
     let Metadata { name, role, endpoints, .. } = metadata("n0");
     let founding = Config {
@@ -89,7 +89,7 @@ fn machine_of(expect: u16, now: Instant) -> Machine {
     Machine::new(gossip(now), founding, record, StdRng::seed_from_u64(1), now)
 }
 
-/// Member `number` at its own address, with this account of its votes.
+/// Builds member `number` at its own address, with the given bootstrap voting flags.
 fn member(number: u8, status: MemberStatus, [may_vote, has_voted]: [bool; 2], now: Instant) -> Member {
     let founding = FoundingNews { may_vote, has_voted, ..FoundingNews::default() };
     Member {
@@ -107,12 +107,12 @@ fn member(number: u8, status: MemberStatus, [may_vote, has_voted]: [bool; 2], no
     }
 }
 
-/// The word of a blank server, as it says it now and then.
+/// Builds the periodic report of a server that has no data.
 fn blank(server_id: &str) -> ServerReport {
     ServerReport::blank(server_id.to_owned().try_into().unwrap())
 }
 
-/// Saves whatever there is to save.
+/// Completes all pending writes.
 fn save(machine: &mut Machine, now: Instant) {
     while let Some(save) = machine.poll_save() {
         machine.saved(save, now);
@@ -146,11 +146,11 @@ fn whoever_may_have_a_vote_is_counted() {
     let observer = Metadata { role: Role::Observer, ..metadata("n5") };
     members[5].0.metadata = Arc::new(observer);
     members[6].0.metadata = Arc::new(Metadata::nameless(id(6)));
-    // Another process has the address of each of these now, or had it after them.
+    // Members 7 and 9 have had their addresses taken over by other nodes.
     members[7].0.addr = addr(8);
     members[9].0.addr = addr(10);
     members[10].0.epoch = Epoch(2);
-    // Nobody can tell which of these two came later.
+    // These two share an address and an epoch, so neither is known to have replaced the other.
     members[11].0.addr = addr(12);
     let counted: Vec<NodeId> = members.iter().filter(|(_, counts)| *counts).map(|(it, _)| it.id).collect();
     let members = members.into_iter().map(|(member, _)| (member.id, member)).collect();
@@ -301,7 +301,7 @@ fn a_node_announces_the_zone_of_its_provider_unless_it_has_one() {
     assert_eq!(machine.gossip.own_metadata().tags.len(), 2);
 }
 
-/// A machine beside a server with data of a cluster, which sends heartbeats.
+/// Returns a machine whose local server has cluster data and sends heartbeats.
 fn established(now: Instant) -> Machine {
     let mut machine = machine(now);
     assert!(machine.has_aged(now), "while no cluster is known, facts are looked at in any case");
@@ -321,7 +321,7 @@ fn a_silence_of_the_server_is_noticed_without_any_input() {
     assert!(!machine.has_aged(now));
     let later = now + 31 * SECOND;
     assert!(machine.has_aged(later));
-    // Gossip alone would have the answers made anew, too, once it notices a pause.
+    // Gossip's pause detection would also trigger a refresh, so rule that out.
     machine.quorum.stale = machine.gossip.is_stale(later);
     machine.finish_input(later);
     assert_eq!(machine.founding().server.as_ref().unwrap().up, Some(false));
@@ -379,7 +379,7 @@ fn there_is_a_way_to_whoever_is_not_gone() {
     assert_eq!([MemberStatus::Alive, MemberStatus::Failed].map(to), [Some(id(1)), None]);
 }
 
-/// Without a group key a stranger could wish, too.
+/// Without a gossip encryption key, an untrusted peer could otherwise request membership changes.
 #[test]
 fn a_question_is_answered_by_what_is_seen_here_and_wishes_are_taken_from_agents_of_voters() {
     let now = now();

@@ -2,20 +2,22 @@
 
 use std::time::Duration;
 
-/// Dimensions of the space, beside the height. Three and a height place the hosts of the Internet about as
-/// well as more do (Dabek et al., "Vivaldi", SIGCOMM 2004, section 5.4).
+/// Number of Euclidean dimensions, not counting the height. Three dimensions plus a height model Internet latencies
+/// about as well as more dimensions do (Dabek et al., "Vivaldi", SIGCOMM 2004, section 5.4).
 pub const DIMENSIONS: usize = 3;
 
-/// Greatest distance from the origin along any axis: half the way around the world and back takes a tenth of it.
+/// Maximum distance from the origin along any axis, in microseconds. A round trip halfway around the world takes a
+/// tenth of this.
 const FARTHEST_US: i32 = 2_000_000;
-/// The unit of the height, so that it fits two bytes: 655 ms of access line at most.
+/// Resolution of the height in microseconds, chosen so that it fits in two bytes. This allows an access link latency of
+/// up to 655 ms.
 const HEIGHT_UNIT_US: u32 = 10;
-/// The unit of the error, so that it fits one byte.
+/// Scale factor of the error estimate, chosen so that it fits in one byte.
 const ERROR_UNITS: f64 = 255.0;
 const US_PER_SECOND: f64 = 1e6;
 
-/// A node's place in the network, as it travels and as it is shown: two of them estimate the round trip between their
-/// nodes. Whole numbers, so that no value can be infinite or undefined.
+/// A node's Vivaldi network coordinate, as gossiped and displayed. Two coordinates give an estimate of the round-trip
+/// time between their nodes. The fields are integers, so no value can be infinite or NaN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Coordinate {
     position_us: [i32; DIMENSIONS],
@@ -23,7 +25,7 @@ pub struct Coordinate {
     error_units: u8,
 }
 
-/// Error: a coordinate that no node can have.
+/// The error returned for a coordinate that is not finite or is out of range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a coordinate that is no finite number of seconds, or more than 2 s from the origin")]
 pub struct ImpossibleCoordinate;
@@ -32,15 +34,15 @@ impl Coordinate {
     /// Length of [`Self::to_bytes`], in bytes.
     pub const LEN: usize = DIMENSIONS * 3 + 2 + 1;
 
-    /// The coordinate at `position` with this height, both in seconds; `error` is the expected
-    /// error of estimates, as a share of the round trip.
+    /// Creates a coordinate from a position and a height, both in seconds. `error` is the expected error of its
+    /// estimates, as a fraction of the round-trip time.
     ///
     /// # Errors
-    /// A number is not finite, or too large.
+    /// Fails if a value is not finite or is out of range.
     pub fn new(position: [f64; DIMENSIONS], height: f64, error: f64) -> Result<Self, ImpossibleCoordinate> {
         let position_us = position.map(|seconds| seconds * US_PER_SECOND);
         let height_units = height * US_PER_SECOND / f64::from(HEIGHT_UNIT_US);
-        // NaN is in no range.
+        // NaN fails every range check.
         let possible = position_us.iter().all(|us| us.abs() <= f64::from(FARTHEST_US))
             && (0.0..=f64::from(u16::MAX)).contains(&height_units)
             && (0.0..=1.0).contains(&error);
@@ -55,42 +57,43 @@ impl Coordinate {
         })
     }
 
-    /// The position along each axis, in seconds.
+    /// Returns the position along each axis, in seconds.
     pub fn position(&self) -> [f64; DIMENSIONS] {
         self.position_us.map(|us| f64::from(us) / US_PER_SECOND)
     }
 
-    /// The way from the node to the core of the network, in seconds; every round trip of it takes that on top.
+    /// Returns the height in seconds: the latency between the node and the network core, which is added to each of its
+    /// round trips.
     pub fn height(&self) -> f64 {
         f64::from(self.height_units) * f64::from(HEIGHT_UNIT_US) / US_PER_SECOND
     }
 
-    /// The expected error of its estimates, by the node's own account: a share of the round trip, 1 if it knows
-    /// nothing.
+    /// Returns the node's own estimate of its coordinate's error, as a fraction of the round-trip time. It is 1 if the
+    /// node has no measurements.
     pub fn error(&self) -> f64 {
         f64::from(self.error_units) / ERROR_UNITS
     }
 
-    /// The estimated round trip between the two nodes.
+    /// Returns the estimated round-trip time between the two nodes.
     pub fn round_trip(&self, other: &Self) -> Duration {
         let (ours, theirs) = (self.position(), other.position());
         Duration::from_secs_f64(distance(&ours, &theirs) + self.height() + other.height())
     }
 
-    /// The coordinate in its shortest form: three bytes a dimension, two for the height, one for the error.
+    /// Encodes the coordinate compactly: three bytes per dimension, two for the height and one for the error.
     pub fn to_bytes(&self) -> [u8; Self::LEN] {
         let [[_, a, b, c], [_, d, e, f], [_, g, h, i]] = self.position_us.map(i32::to_be_bytes);
         let [high, low] = self.height_units.to_be_bytes();
         [a, b, c, d, e, f, g, h, i, high, low, self.error_units]
     }
 
-    /// Reads the bytes of [`Self::to_bytes`].
+    /// Decodes the output of [`Self::to_bytes`].
     ///
     /// # Errors
-    /// The coordinate is too far from the origin.
+    /// Fails if the coordinate is too far from the origin.
     pub fn from_bytes(bytes: &[u8; Self::LEN]) -> Result<Self, ImpossibleCoordinate> {
         let [a, b, c, d, e, f, g, h, i, high, low, error_units] = *bytes;
-        // The sign is that of the first byte of three.
+        // The arithmetic shift sign-extends each 24-bit value.
         let position_us =
             [[a, b, c], [d, e, f], [g, h, i]].map(|[a, b, c]| i32::from_be_bytes([a, b, c, 0]) >> 8);
         if position_us.iter().any(|us| us.abs() > FARTHEST_US) {
@@ -100,7 +103,7 @@ impl Coordinate {
     }
 }
 
-/// The distance between two positions, in seconds.
+/// Returns the Euclidean distance between two positions, in seconds.
 pub fn distance(one: &[f64; DIMENSIONS], other: &[f64; DIMENSIONS]) -> f64 {
     one.iter().zip(other).map(|(a, b)| (a - b).powi(2)).sum::<f64>().sqrt()
 }

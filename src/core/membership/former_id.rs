@@ -1,18 +1,20 @@
-//! The `former_id` tag, under which a migrated node publishes its id from before node keys, and lookups by that id.
+//! Handles the `former_id` tag, in which a migrated node publishes the id that it had before ids were derived from
+//! keys, and looks up members by that id.
 
 use super::Membership;
 use crate::node::{MAX_TAGS, NodeId, Tags};
 
 const TAG: &str = "former_id";
 
-/// The former id in a member's tags.
+/// Returns the pre-migration id from a member's tags, if there is a valid one.
 pub fn of(tags: &Tags) -> Option<NodeId> {
     let (_, value) = tags.iter().find(|(key, _)| key.as_str() == TAG)?;
     value.parse().ok().filter(|id: &NodeId| id.is_legacy())
 }
 
-/// The id of the member that had `id` before its migration, or else `id` itself. Each member is given by its id, its tags and whether
-/// it is active. If several had the id, the only active one is meant.
+/// Returns the current id of the member that had `id` before its migration, or `id` itself if there is no unique match.
+/// Each item of `members` is an id, its tags and whether it is active. If several members match, only active ones are
+/// considered.
 pub fn resolve_among<'a>(members: impl Iterator<Item = (NodeId, &'a Tags, bool)>, id: NodeId) -> NodeId {
     let mut found: Vec<_> = members.filter(|(_, tags, _)| id.is_legacy() && of(tags) == Some(id)).collect();
     if found.len() > 1 {
@@ -31,12 +33,12 @@ pub fn resolve_text(membership: &Membership, text: &str) -> String {
     text.parse().map_or_else(|_| text.to_owned(), |id| resolve(membership, id).to_string())
 }
 
-/// True if the tag is missing and there is room for it.
+/// Returns true if the `former_id` tag is missing and the tag limit allows adding it.
 pub(crate) fn lacks_tag(tags: &Tags) -> bool {
     tags.len() < MAX_TAGS && tags.keys().all(|key| key.as_str() != TAG)
 }
 
-/// Adds the tag for a migrated node.
+/// Adds the `former_id` tag if the node was migrated, the tag is missing and the tag limit allows it.
 pub(crate) fn add_tag(tags: &mut Tags, former_id: Option<NodeId>) {
     if let (Some(id), Ok(key)) = (former_id.filter(|_| lacks_tag(tags)), TAG.parse()) {
         tags.insert(key, id.to_string());

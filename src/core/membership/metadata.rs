@@ -1,4 +1,4 @@
-//! A node's own account of itself: plain data, which only its owner writes.
+//! Defines the metadata that each node publishes about itself. Only the node itself can change it.
 
 use std::num::NonZeroU16;
 
@@ -7,48 +7,50 @@ use crate::{
     node::{Endpoints, NodeId, NodeName, Role, Tags},
 };
 
-/// A node's account of itself.
+/// The metadata that a node publishes about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Metadata {
-    /// Its name for people.
+    /// The node's human-readable name.
     pub name: NodeName,
-    /// Its part in the cluster.
+    /// The node's role: server or observer.
     pub role: Role,
-    /// Number of servers that found the cluster, by its configuration.
+    /// The number of founders that the node is configured to expect (`--bootstrap-expect`).
     pub expect: Option<NonZeroU16>,
-    /// Its server's addresses.
+    /// The addresses of the node's local server.
     pub endpoints: Endpoints,
-    /// Its free metadata.
+    /// The node's user-defined tags.
     pub tags: Tags,
-    /// Its knowledge of the cluster.
+    /// A summary of the node's bootstrap state.
     pub founding: FoundingNews,
 }
 
-/// A node's knowledge of the cluster in short, as it is gossiped; whole records travel on request.
+/// The gossiped summary of a node's bootstrap state. The full state is sent only on request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FoundingNews {
-    /// The cluster it knows.
+    /// Id of the cluster that the node knows, if any.
     pub cluster_id: Option<ClusterId>,
-    /// Version of the voters it knows.
+    /// Version of the voter list that the node knows.
     pub config_index: u64,
-    /// True if it knows that the group exists.
+    /// True if the node knows that the servers' cluster has actually formed.
     pub established: bool,
-    /// Its server's word about its data.
+    /// The local server's report of whether it has data.
     pub attestation: Attestation,
-    /// Set if its server sends heartbeats: true if the last one is recent.
+    /// Whether the node's local server is up, judging by its heartbeats; `None` if unknown.
     pub server_up: Option<bool>,
-    /// Digest of the founders that it names, if it names them.
+    /// Digest of the node's list of founders, if it is configured with an explicit list.
     pub named: Option<u64>,
-    /// Digest of all that it knows of clusters; `None` if that is nothing.
+    /// Digest of the node's replicated bootstrap state; `None` if that is empty.
     pub knowledge: Option<u64>,
-    /// True if it has given a vote under this name, or may give one in this life.
+    /// True if the node has voted in a bootstrap under this cluster name, or may do so in its current generation.
     pub may_vote: bool,
-    /// True if it has given a vote under this name: that counts after its goodbye, too.
+    /// True if the node has voted in a bootstrap under this cluster name. Such a vote still counts after the node has
+    /// left.
     pub has_voted: bool,
 }
 
 impl Default for FoundingNews {
-    /// Nothing known, nothing said: whoever has not said that he has no vote may have one.
+    /// Returns the summary assumed for a node that has published none. To be safe, such a node is assumed to have
+    /// voted.
     fn default() -> Self {
         Self {
             cluster_id: None,
@@ -65,7 +67,7 @@ impl Default for FoundingNews {
 }
 
 impl Metadata {
-    /// The metadata of a node that has not announced any yet.
+    /// Returns placeholder metadata for a node whose own has not arrived yet.
     pub(crate) fn nameless(id: NodeId) -> Self {
         Self {
             name: id.to_string().parse().expect("a node id is a valid name"),

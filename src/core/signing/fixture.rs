@@ -1,4 +1,4 @@
-//! Keys for tests and fuzzing: the ids of higher numbers are greater.
+//! Deterministic node keys for tests and fuzzing, numbered in ascending order of node id.
 
 use std::sync::OnceLock;
 
@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 
 use super::{KEY_LEN, NodeKey};
 
-/// The key of this number.
+/// Returns the test key with the given number.
 pub(crate) fn key(number: u8) -> NodeKey {
     static KEYS: OnceLock<Vec<NodeKey>> = OnceLock::new();
     let keys = KEYS.get_or_init(|| {

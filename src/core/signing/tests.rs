@@ -1,4 +1,4 @@
-//! Keys and what is signed with them.
+//! Tests of node keys and signed statements.
 
 use super::*;
 
@@ -25,7 +25,7 @@ fn a_key_is_read_as_written_and_its_node_keeps_its_id() {
     assert!(!format!("{again:?}").contains(text.trim_matches('"')), "the log shows no secret");
 }
 
-/// One changed bit anywhere, and it is nobody's word: not in another cluster's name, not as another kind.
+/// Verification must fail if any byte is altered, or if the cluster name or statement kind differs.
 #[test]
 fn a_statement_is_read_as_signed_and_by_no_other_name_kind_or_key() {
     let signed = Signed::new(&key(1), &name(), Text("word".to_owned()));

@@ -1,4 +1,4 @@
-//! Fuzz target for the envelope of agents that have a key.
+//! Fuzz target for the encrypted envelope.
 
 use zeroize::Zeroizing;
 
@@ -11,8 +11,9 @@ fn wire(boot: u8, key: u8) -> Wire {
     Wire::new(cluster, Some(Encryption { keyring, boot: [boot; BOOT] }))
 }
 
-/// Checks that bytes from a sender without the key do not open, and that a sealed packet opens at its receivers only,
-/// is heard once, and not at all once a byte of it is another one. The payload of a request may be anything.
+/// Checks that arbitrary bytes never decrypt, and that an encrypted packet decrypts only with the right key, is
+/// accepted only once, and is rejected if any byte changes. Also runs the freshness challenge with an arbitrary request
+/// payload.
 pub(crate) fn sealed(data: &[u8]) {
     let (mut a, mut b, stranger) = (wire(1, 1), wire(2, 1), wire(3, 2));
     let addr = ([127, 0, 0, 1], 7946).into();

@@ -1,4 +1,5 @@
-//! Keys: as text in a file, as a keyring in memory. Nothing here shows a key except the functions that write the file.
+//! Gossip encryption keys, the keyring, and the key file format. Key material never appears in errors or debug output;
+//! only the functions that write the key file format it.
 
 use std::fmt;
 
@@ -6,9 +7,10 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
-/// Upper bound on the keys of a keyring: the primary one, one that comes, one that goes, and some left over.
+/// Maximum number of keys in a keyring: enough for the primary key, an incoming and an outgoing key during rotation,
+/// and a few spare.
 const MAX_KEYS: usize = 8;
-/// Keeps a key's id apart from every other digest of the same bytes.
+/// Domain separation prefix for key ids, so that an id differs from any other digest of the same key.
 const ID_DOMAIN: &[u8] = b"chronik-agent key id 1";
 
 /// Identifies a key without giving it away: the first four bytes of a digest of it.
@@ -16,12 +18,12 @@ const ID_DOMAIN: &[u8] = b"chronik-agent key id 1";
 pub struct KeyId(pub(super) [u8; 4]);
 
 impl KeyId {
-    /// The four bytes.
+    /// Returns the id's four bytes.
     pub fn to_bytes(self) -> [u8; 4] {
         self.0
     }
 
-    /// The id of these four bytes.
+    /// Creates an id from its four bytes.
     pub fn from_bytes(bytes: [u8; 4]) -> Self {
         Self(bytes)
     }
@@ -49,34 +51,34 @@ impl std::str::FromStr for KeyId {
     }
 }
 
-/// The reason for which text is no keyring, or a change to one was refused. It never quotes the text, which may be
+/// The reason that a key file is invalid or a keyring change was rejected. It never quotes the input, which may contain
 /// most of a key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// A line is no key.
+    /// The line with this number is not a valid key.
     #[error("line {0} is no key: write the base64 of 32 bytes, as `chronik-agent keygen` prints it")]
     Line(usize),
-    /// There is no key.
+    /// The file contains no keys.
     #[error("there is no key in it: `chronik-agent keygen` makes one")]
     Empty,
-    /// There are too many keys.
+    /// The keyring would exceed the maximum number of keys.
     #[error("there are more than {MAX_KEYS} keys: remove those that no agent uses any more")]
     TooMany,
-    /// A key stands there twice.
+    /// The same key appears twice.
     #[error("key {0} is there twice: name it once")]
     Twice(KeyId),
-    /// A text that names no key.
+    /// The text is not a valid key id.
     #[error("that is no key id: write eight of the digits 0-9 a-f, as `chronik-agent info` shows them")]
     NoId,
     /// The key is not in the keyring.
     #[error("key {0} is not in the keyring: install it first")]
     Unknown(KeyId),
-    /// The key is the primary one.
+    /// The key cannot be removed because it is the primary key.
     #[error("key {0} is the one that sends: use another one first")]
     Sends(KeyId),
 }
 
-/// One key. Wiped from memory when dropped.
+/// A gossip encryption key. It is wiped from memory when dropped.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key {
     bytes: Zeroizing<[u8; 32]>,
@@ -87,14 +89,14 @@ impl Key {
     /// Length of a key, in bytes.
     pub const LEN: usize = 32;
 
-    /// A key of these bytes, which must come from a generator made for secrets.
+    /// Creates a key from bytes, which must come from a cryptographically secure random number generator.
     pub fn new(bytes: Zeroizing<[u8; 32]>) -> Self {
         let digest = Sha256::new().chain_update(ID_DOMAIN).chain_update(bytes.as_slice()).finalize();
         let id = digest.first_chunk().copied().expect("a digest has 32 bytes");
         Self { bytes, id: KeyId(id) }
     }
 
-    /// Reads a key as [`Self::to_text`] writes it; `None` if the text is no key.
+    /// Parses the format written by [`Self::to_text`]. Returns `None` if the text is not a valid key.
     pub fn parse(text: &str) -> Option<Self> {
         let decoded = Zeroizing::new(STANDARD.decode(text).ok()?);
         let mut bytes = Zeroizing::new([0; Self::LEN]);
@@ -102,17 +104,17 @@ impl Key {
         Some(Self::new(bytes))
     }
 
-    /// The key as it stands in a file.
+    /// Returns the key in base64, as it is written in a key file.
     pub fn to_text(&self) -> Zeroizing<String> {
         Zeroizing::new(STANDARD.encode(self.bytes.as_slice()))
     }
 
-    /// Its id.
+    /// Returns the key's id.
     pub fn id(&self) -> KeyId {
         self.id
     }
 
-    /// The bytes themselves.
+    /// Returns the raw key bytes.
     pub(crate) fn to_bytes(&self) -> &[u8; Self::LEN] {
         &self.bytes
     }
@@ -124,20 +126,21 @@ impl fmt::Debug for Key {
     }
 }
 
-/// The keys that open packets, one to eight of them; the first, primary one also seals packets.
+/// A set of one to eight gossip keys. All of them can decrypt; the first is the primary key, which is used to encrypt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Keyring(Vec<Key>);
 
 impl Keyring {
-    /// A keyring of one key.
+    /// Creates a keyring with a single key.
     pub fn single(key: Key) -> Self {
         Self(vec![key])
     }
 
-    /// Reads a file: a key a line, the primary one first. Empty lines and lines that begin with `#` do not count.
+    /// Parses a key file: one key per line, with the primary key first. Empty lines and lines that begin with `#` are
+    /// ignored.
     ///
     /// # Errors
-    /// A line is no key, there are none or too many, or one stands there twice.
+    /// Fails if a line is not a valid key, a key appears twice, or there are no keys or too many.
     pub fn parse(text: &str) -> Result<Self, KeyError> {
         let lines = text.lines().map(str::trim).zip(1..);
         let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
@@ -153,9 +156,9 @@ impl Keyring {
         if keyring.0.is_empty() { Err(KeyError::Empty) } else { Ok(keyring) }
     }
 
-    /// The file that reads as this keyring.
+    /// Formats the keyring as the contents of a key file.
     pub fn to_text(&self) -> Zeroizing<String> {
-        // The capacity is the largest length, so that growing leaves no copy behind.
+        // Allocate the maximum size up front, so that no reallocation leaves a copy of the keys in memory.
         let mut text = Zeroizing::new(String::with_capacity(MAX_KEYS * 64));
         for key in &self.0 {
             text.push_str(&key.to_text());
@@ -172,25 +175,25 @@ impl Keyring {
         Ok(())
     }
 
-    /// The primary key, which seals.
+    /// Returns the primary key, which encrypts outgoing packets.
     pub fn sending(&self) -> &Key {
         self.0.first().expect("a keyring has a key")
     }
 
-    /// The key of this id.
+    /// Returns the key with this id, if it is in the keyring.
     pub fn get(&self, id: KeyId) -> Option<&Key> {
         self.0.iter().find(|key| key.id == id)
     }
 
-    /// The ids of all, the primary one first.
+    /// Returns the ids of all keys, with the primary key first.
     pub fn ids(&self) -> impl Iterator<Item = KeyId> {
         self.0.iter().map(Key::id)
     }
 
-    /// Adds a key that opens packets; a key that is there already keeps its place.
+    /// Adds a key for decryption. Does nothing if the key is already in the keyring.
     ///
     /// # Errors
-    /// There is no room.
+    /// Fails if the keyring is full.
     pub fn install(&mut self, key: Key) -> Result<(), KeyError> {
         if self.get(key.id).is_some() { Ok(()) } else { self.push(key) }
     }
@@ -205,10 +208,10 @@ impl Keyring {
         Ok(())
     }
 
-    /// Removes a key; a key that is not there is no error.
+    /// Removes a key. Succeeds even if the key is not in the keyring.
     ///
     /// # Errors
-    /// The key is the primary one.
+    /// Fails if the key is the primary key.
     pub fn remove(&mut self, id: KeyId) -> Result<(), KeyError> {
         if self.sending().id == id {
             return Err(KeyError::Sends(id));
@@ -221,19 +224,19 @@ impl Keyring {
 /// A change to a keyring.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeyChange {
-    /// Opens packets with this key, too.
+    /// Adds this key to the keyring, for decryption.
     Install(Key),
     /// Makes this key the primary one.
     Use(KeyId),
-    /// Forgets this key.
+    /// Removes this key from the keyring.
     Remove(KeyId),
 }
 
 impl KeyChange {
-    /// Applies the change.
+    /// Applies the change to `keyring`.
     ///
     /// # Errors
-    /// The change is refused; the keyring is as it was.
+    /// Fails, leaving the keyring unchanged, if the change is not allowed.
     pub fn apply(&self, keyring: &mut Keyring) -> Result<(), KeyError> {
         match self {
             Self::Install(key) => keyring.install(key.clone()),
@@ -242,7 +245,7 @@ impl KeyChange {
         }
     }
 
-    /// True if a keyring with these keys, the primary one first, is as this change leaves it.
+    /// Returns true if a keyring with these key ids (primary first) already reflects this change.
     pub fn is_done(&self, keys: &[KeyId]) -> bool {
         match self {
             Self::Install(key) => keys.contains(&key.id()),

@@ -1,56 +1,57 @@
-//! A packet: its bounds, its kinds, and what is known of one that was read.
+//! Defines packet size limits, packet kinds, and the result of unwrapping a packet.
 
 use std::borrow::Cow;
 
 use super::{key::KeyId, packet_id::PacketId};
 
-/// First byte of every packet; nothing that commonly strays onto a port starts with it.
+/// First byte of every packet, chosen so that common stray traffic does not start with it.
 pub(super) const MAGIC: u8 = 0xC7;
-/// Version of the envelope of agents without a key. Raised when old agents could no longer read what new ones write.
+/// Version of the unencrypted envelope. It is raised when older agents could no longer read what newer ones write.
 pub(super) const PLAIN_VERSION: u8 = 1;
-/// Version of the envelope of agents with a key.
+/// Version of the encrypted envelope.
 pub(super) const SEALED_VERSION: u8 = 2;
-/// Version of the envelope of their long frames.
+/// Version of the encrypted envelope for long frames, which has an extra authentication tag after the header.
 pub(super) const LONG_VERSION: u8 = 3;
 
-/// Largest datagram sent or accepted, in bytes. 1232 is what fits the smallest IPv6 path (1280 less 48 of headers), so
-/// that nothing is ever fragmented, not even in tunnels and overlay networks.
+/// Largest datagram sent or accepted, in bytes. 1232 bytes fit the minimum IPv6 MTU (1280 minus 48 bytes of headers),
+/// so datagrams are not fragmented, even in tunnels and overlay networks.
 pub const MAX_DATAGRAM: usize = 1232;
-/// Length of the checksum of a plain packet, in bytes.
+/// Length of an unencrypted packet's checksum, in bytes.
 pub(super) const CHECKSUM: usize = 4;
-/// Largest plain envelope: four bytes, the longest cluster name and the checksum.
+/// Maximum overhead of the unencrypted envelope: four header bytes, the longest cluster name and the checksum.
 pub(super) const MAX_PLAIN_ENVELOPE: usize = 4 + 32 + CHECKSUM;
-/// Largest payload of a datagram, whatever the cluster's name, so that all agents agree on it. The envelope of agents
-/// with a key is five bytes longer still; that fits, for twenty bytes are taken out of every message of the engine
-/// before it is wrapped.
+/// Maximum datagram payload. It does not depend on the cluster name, so all agents agree on it. The encrypted envelope
+/// is five bytes longer than the largest unencrypted one, but still fits because every SWIM message is shortened by
+/// twenty bytes before it is wrapped.
 pub const MAX_PAYLOAD: usize = MAX_DATAGRAM - MAX_PLAIN_ENVELOPE;
-/// Largest frame on a stream: the whole state of a cluster of 10,000 with metadata of 500 bytes each.
+/// Maximum size of a TCP frame: enough for the full state of 10,000 members with 500 bytes of metadata each.
 pub const MAX_FRAME: usize = 8 << 20;
 
-/// Length from which a sealed frame is a long one: it shows in its first bytes that its sender has the key, so that no more than
-/// this is read of anybody else. Nearly all frames are shorter.
+/// Length at which an encrypted frame counts as long. A long frame proves in its first bytes that the sender has the
+/// key, so no more than this is read from an unauthenticated peer. Nearly all frames are shorter.
 pub const LONG_FRAME: usize = 4 << 10;
 
 /// The kind of a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Datagram: a message of the SWIM engine.
+    /// A datagram with a SWIM message.
     Swim = 1,
-    /// Datagram: the sender leaves.
+    /// A datagram with the sender's leave message.
     Goodbye = 2,
-    /// Frame: asks for something.
+    /// A TCP frame with a request.
     Request = 3,
-    /// Frame: answers.
+    /// A TCP frame with a response.
     Reply = 4,
-    /// Frame: the request was for another cluster; the envelope says which one this is. With encryption: a query for the
-    /// cluster name, or the response that contains it.
+    /// A TCP frame that rejects a request from another cluster; its envelope names the responder's cluster. With
+    /// encryption, it is instead a query for the cluster name, or the response that contains it.
     Refusal = 5,
-    /// Frame: the request may be an old one; ask again, and name this frame in it.
+    /// A TCP frame with a freshness challenge: the request may be a replay, so the sender must repeat it and quote this
+    /// frame's id.
     Challenge = 6,
 }
 
 impl Kind {
-    /// All kinds, in the order of their bytes.
+    /// All packet kinds, in the order of their wire values.
     pub(crate) const ALL: [Self; 6] =
         [Self::Swim, Self::Goodbye, Self::Request, Self::Reply, Self::Refusal, Self::Challenge];
 
@@ -59,29 +60,29 @@ impl Kind {
     }
 }
 
-/// A packet that was read.
+/// An unwrapped packet: its kind, payload and origin.
 #[derive(Debug)]
 pub(crate) struct Opened<'a> {
     pub(crate) kind: Kind,
     pub(crate) payload: Cow<'a, [u8]>,
-    /// Its sender and its key; `None` if this agent has no key.
+    /// The packet's id and encryption key; `None` if encryption is off.
     pub(crate) origin: Option<Origin>,
 }
 
-/// The origin of a sealed packet.
+/// The id of an encrypted packet, and the key that it was encrypted with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Origin {
-    /// The packet's identity, and so its sender's.
+    /// The packet's id, which also identifies the sending process.
     pub(crate) packet: PacketId,
-    /// The key it was sealed under.
+    /// Id of the key that the packet was encrypted with.
     pub(crate) key: KeyId,
 }
 
-/// A request that was read, and whether it may be carried out.
+/// The result of the replay check on a request.
 #[derive(Debug)]
 pub(crate) enum Admitted<'a> {
-    /// A new request, with its payload.
+    /// The request is fresh and may be executed. Contains its payload.
     New(&'a [u8]),
-    /// A request that may be an old one, recorded and sent again.
+    /// The request may be a replay and must not be executed.
     Doubtful,
 }

@@ -1,4 +1,4 @@
-//! The identity of a packet, which no other packet of any process has.
+//! Defines packet ids, which are unique across all processes and serve as encryption nonces.
 
 use chacha20poly1305::XNonce;
 
@@ -9,7 +9,7 @@ pub(super) const NUMBER: usize = 6;
 /// The highest packet number.
 pub(super) const MAX_NUMBER: u64 = (1 << (8 * NUMBER)) - 1;
 
-/// Identifies one run of a process: random.
+/// A random id for one run of an agent process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) struct BootId(pub(super) [u8; BOOT]);
 
@@ -38,7 +38,7 @@ impl PacketId {
         Self { boot: BootId(boot), number: u64::from_be_bytes(number) }
     }
 
-    /// The nonce of the packet: as unique as its identity.
+    /// Returns the packet's encryption nonce, which is unique because the packet id is.
     pub(super) fn nonce(self) -> XNonce {
         let mut nonce = XNonce::default();
         nonce[..BOOT].copy_from_slice(&self.boot.0);

@@ -1,5 +1,5 @@
-//! The envelope of agents without a key. Its checksum stands beside that of UDP, which has 16 bits and may be off: one
-//! wrong bit in an id is a member that does not exist.
+//! The unencrypted envelope. It adds a CRC-32 because the UDP checksum has only 16 bits and may be disabled, and a
+//! single flipped bit in an id would create a phantom member.
 //!
 //! ```text
 //! magic 0xC7 | version 1 | kind | length of the name | cluster name | CRC-32 of all the rest | payload
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::node::ClusterName;
 
-/// Bytes that the envelope adds.
+/// Returns the number of bytes that the envelope adds to a payload.
 pub(super) fn overhead(cluster: &ClusterName) -> usize {
     4 + cluster.as_str().len() + CHECKSUM
 }
@@ -32,10 +32,10 @@ pub fn seal(cluster: &ClusterName, kind: Kind, payload: &[u8]) -> Bytes {
     packet.freeze()
 }
 
-/// Unwraps a packet that claims to be for `cluster`.
+/// Unwraps an unencrypted packet and checks that it belongs to `cluster`.
 ///
 /// # Errors
-/// The packet is none of ours, of another version, or of another cluster.
+/// Fails if the packet is malformed or corrupted, has another version, or belongs to another cluster.
 pub fn open<'a>(cluster: &ClusterName, packet: &'a [u8]) -> Result<(Kind, &'a [u8]), WireError> {
     let [MAGIC, version, kind, name_length, rest @ ..] = packet else {
         return Err(WireError::Foreign);
@@ -57,7 +57,7 @@ pub fn open<'a>(cluster: &ClusterName, packet: &'a [u8]) -> Result<(Kind, &'a [u
     Ok((kind, payload))
 }
 
-/// The checksum over the envelope before it, and the payload.
+/// Computes the CRC-32 of the envelope's header and the payload.
 fn checksum(head: &[u8], payload: &[u8]) -> u32 {
     let mut sum = crc32fast::Hasher::new();
     sum.update(head);

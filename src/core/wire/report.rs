@@ -1,18 +1,18 @@
-//! Reports about the keys, without the keys.
+//! Status types for gossip encryption. They contain key ids, never key material.
 
 use std::{net::SocketAddr, time::Instant};
 
 use super::{error::WireError, key::KeyId};
 use crate::node::NodeId;
 
-/// State of the encryption of gossip.
+/// The status of gossip encryption on this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Secrecy {
     /// Ids of the keys, the primary one first; empty if gossip is not encrypted.
     pub keys: Vec<KeyId>,
-    /// Error of the last change of the keys, or of the last reading of their file.
+    /// The error from the last keyring change or key file reload, if it failed.
     pub trouble: Option<String>,
-    /// The last sender heard that has no key in common with this agent.
+    /// The most recent sender that shares no gossip key with this agent.
     pub stranger: Option<Stranger>,
 }
 
@@ -21,28 +21,28 @@ pub struct Secrecy {
 pub struct KeyState {
     /// Ids of the keys, the primary one first.
     pub keys: Vec<KeyId>,
-    /// Error of the last change of the keyring, or of the last reading of its file.
+    /// The error from the last keyring change or key file reload, if it failed.
     pub trouble: Option<String>,
 }
 
 /// One member's report on its keyring.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberKeys {
-    /// The member.
+    /// The member's node id.
     pub id: NodeId,
-    /// Its address.
+    /// The member's gossip address.
     pub addr: SocketAddr,
-    /// State of its keyring, or the reason for which there is no answer.
+    /// The state of the member's keyring, or the reason that it did not respond.
     pub state: Result<KeyState, String>,
 }
 
-/// A sender whose packets do not open: an agent with another key or with none, or an attacker.
+/// A sender whose packets cannot be read: an agent with a different key or no key, or an attacker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stranger {
     /// Source address of the packet.
     pub from: SocketAddr,
-    /// The reason for which it did not open.
+    /// The reason that the packet was rejected.
     pub why: WireError,
-    /// Time of its arrival.
+    /// Time at which the packet arrived.
     pub at: Instant,
 }

@@ -1,41 +1,43 @@
-//! The envelope of agents that share a key: XChaCha20-Poly1305 around every datagram and every frame.
+//! The encrypted envelope: XChaCha20-Poly1305 around every datagram and frame, using the shared gossip key.
 //!
 //! ```text
 //! magic 0xC7 | version 2 | kind | key id 4 | boot id 16 | number 6 | ciphertext | tag 16
 //! ```
 //!
-//! In a frame of 4 KiB and more, whose version is 3, a second tag stands before the ciphertext, over the head and the length of the
-//! frame: whoever reads it knows from the first bytes that the sender has the key, and keeps nothing more of anybody else. Its nonce
-//! is that of the packet with a one in the place of the first zero.
+//! Frames of 4 KiB or more use version 3 and have a second tag before the ciphertext, which authenticates the header
+//! and the frame length. The receiver can therefore check from the first bytes that the sender has the key, and buffers
+//! nothing further from unauthenticated peers. That tag's nonce is the packet's nonce with the first of its two zero
+//! bytes set to one.
 //!
-//! Authenticated beside the ciphertext: all that stands before it, so the kind, which is the direction, too; the name
-//! of the cluster, which does not travel; and in an answer the boot id and the number of the request, so that it
-//! answers that request and no other. [`Kind::Refusal`], which only asks for or states a cluster name, is not bound to a name.
+//! The associated data consists of everything before the ciphertext (including the kind, and thus the direction), the
+//! cluster name, which is not transmitted, and, in a response, the request's boot id and number, which bind the
+//! response to that request. [`Kind::Refusal`], which only asks for or states a cluster name, is not bound to a name.
 //!
-//! **Nonces never repeat.** A nonce is the boot id, two zeros and the number. The boot id is 16 random bytes that a
-//! process draws at its start and keeps; the number grows with every packet it seals, of either transport, and never
-//! starts again under the same boot id. So two packets share a nonce only if two processes draw the same 128 bits:
-//! after 2^40 starts, more than a million nodes see in a lifetime, with a probability of 2^80 / 2^129 = 2^-49. Neither
-//! a restart, nor a lost disk, nor a wrong clock matters, for nothing is read from either. 10^12 packets take 40 of a
-//! number's 48 bits, and should they ever run out, the next boot id is drawn from a digest of the last. (Two copies of
-//! one running virtual machine do share a nonce: a snapshot with memory must not be resumed twice.)
+//! **Nonces never repeat.** A nonce is the boot id, two zero bytes and the packet number. The boot id is 16 random
+//! bytes generated at process start. The number increases with every packet on either transport, and never restarts
+//! under the same boot id. Two packets therefore share a nonce only if two processes generate the same 128 bits. After
+//! 2^40 starts, more than a million nodes perform in a lifetime, the probability of that is 2^80 / 2^129 = 2^-49.
+//! Restarts, lost disks and wrong clocks do not matter, because neither disk nor clock is used. 10^12 packets need 40
+//! of the number's 48 bits; if the numbers ever run out, the next boot id is derived by hashing the previous one. (Two
+//! copies of one running virtual machine do share nonces: a snapshot that includes memory must not be resumed twice.)
 //!
-//! **Old packets count for nothing.** Anybody without a key may record packets and send them again. Each process
-//! remembers the numbers it has seen of each boot id, so that within its life nothing is heard twice. A packet of a
-//! sender that it does not remember counts only with a proof that it is new:
+//! **Replayed packets are rejected.** An attacker without the key can record packets and resend them. Each process
+//! remembers the numbers it has seen for each boot id, so it never accepts a packet twice. A packet from a sender that
+//! it does not remember is accepted only with proof of freshness:
 //!
-//! * A request has to name a packet that this very process has sent; without, the answer is a challenge, which is one.
-//!   So it is for this process and no other. A process that has just started, or has forgotten a sender, has sent none
-//!   that old requests could name.
-//! * An answer is bound to its request, and that was sent a moment ago.
-//! * A datagram from an unknown boot id has to come from a life, of the node's id, epoch and bump, that is an active
-//!   member here, of which this node can only have learnt from packets that were new; and each names, by four bytes of
-//!   checksum, the life of the node that it was for. So packets recorded before either side's restart are void, and
-//!   packets recorded of two running lives are in the memory of their receiver. Only an attacker that can hold back
-//!   datagrams can have the first one of a sender heard later than it was sent, as the network itself may.
-//! * A goodbye names no receiver. It says the same for ever: a life of a node, which never comes back, is over.
+//! * A request must quote the id of a packet sent by the receiving process. Otherwise the response is a challenge,
+//!   whose id the sender can then quote. This binds the request to one process. If that process has just started or has
+//!   evicted a sender, none of the ids that old requests quote are valid.
+//! * A response is bound to its request, which was sent moments earlier.
+//! * A datagram with an unknown boot id must come from a generation (node id, epoch and bump) that is an active member
+//!   in the local view, which this node can only have learnt from fresh packets. Each datagram also identifies its
+//!   recipient's generation by a four-byte checksum. Packets recorded before either side restarted are therefore
+//!   invalid, and packets recorded between two running generations are in the receiver's replay window. An attacker who
+//!   can hold back datagrams can only delay a sender's first one, as the network itself can.
+//! * A leave message names no recipient. Replaying it is harmless, because it only says that a generation has ended,
+//!   and generations never return.
 //!
-//! No wall clock is read for any of this, so that a clock that is off by a year strands no node.
+//! None of this depends on the wall clock, so even a clock that is wrong by a year does not isolate a node.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use chacha20poly1305::{AeadInOut as _, KeyInit as _, Tag, XChaCha20Poly1305, XNonce, aead::inout::InOutBuf};
@@ -53,44 +55,46 @@ use super::{
 };
 use crate::node::ClusterName;
 
-/// Length of the head, which is everything before the ciphertext, in bytes.
+/// Length of the header, which is everything before the ciphertext, in bytes.
 const HEAD: usize = 3 + 4 + BOOT + NUMBER;
-/// Length of the tag, in bytes.
+/// Length of the Poly1305 authentication tag, in bytes.
 const TAG: usize = 16;
-/// Length of an envelope, in bytes.
+/// Total overhead of the encrypted envelope, in bytes.
 const OVERHEAD: usize = HEAD + TAG;
-// Messages of the engine are shortened by twenty bytes after it has filled them to MAX_PAYLOAD.
+// foca fills a message up to MAX_PAYLOAD, and it is then shortened by twenty bytes.
 const _: () = assert!(MAX_PAYLOAD - 20 + OVERHEAD <= MAX_DATAGRAM);
 const _: () = assert!(OVERHEAD <= 45);
 
-/// The secrets of an agent that encrypts.
+/// The keyring and boot id that an agent needs to encrypt gossip.
 #[derive(Debug, Clone)]
 pub struct Encryption {
-    /// The keys.
+    /// The gossip encryption keys.
     pub keyring: Keyring,
-    /// Random, from a generator made for secrets, drawn anew at each start.
+    /// The boot id, which prefixes every nonce. It must be freshly generated at each start by a cryptographically
+    /// secure random number generator.
     pub boot: [u8; 16],
 }
 
-/// A packet, and its identity.
+/// An encrypted packet and its id.
 pub(super) struct Sealed {
     pub(super) packet: Bytes,
     pub(super) id: PacketId,
 }
 
-/// True if a packet has this envelope, as far as its first bytes tell.
+/// Returns true if the packet's first bytes mark it as encrypted.
 pub(super) fn is_sealed(packet: &[u8]) -> bool {
     matches!(packet, [MAGIC, SEALED_VERSION | LONG_VERSION, ..])
 }
 
-/// Seals and opens packets.
+/// Encrypts and decrypts packets, and tracks replay protection state.
 #[derive(Debug)]
 pub(super) struct Sealer {
     keyring: Keyring,
     boot: BootId,
-    /// The number of the last packet.
+    /// Number of the last packet sent.
     sent: u64,
-    /// Lowest packet number that proves anything; a sender was forgotten after the packets before.
+    /// Lowest number of our own packets that an unknown sender may quote as proof of freshness. Earlier packets predate
+    /// the last eviction from the replay table.
     proves_from: u64,
     senders: Senders,
 }
@@ -119,7 +123,8 @@ impl Sealer {
         PacketId { boot: self.boot, number: self.sent }
     }
 
-    /// Wraps the parts of a payload, under that key if it is still there; `request` is the request that it answers.
+    /// Encrypts the concatenated parts of `payload` with `key`, or with the primary key if `key` is not in the keyring.
+    /// For a response, `request` is the id of the request that it answers.
     pub(super) fn seal(
         &mut self,
         cluster: &ClusterName,
@@ -151,10 +156,12 @@ impl Sealer {
         Sealed { packet: packet.freeze(), id: packet_id }
     }
 
-    /// Opens a packet where it lies; `request` is the one that it answers, if it is an answer. A long one may have no room beside it.
+    /// Decrypts a packet in place, since there may be no memory to spare for a copy of a long frame. For a response,
+    /// `request` is the id of the request that it must answer.
     ///
     /// # Errors
-    /// It is not sealed, or not under a key of ours, or not for this cluster or request.
+    /// Fails if the packet is not encrypted, uses an unknown key, or does not authenticate for this cluster and
+    /// request.
     pub(super) fn open<'a>(
         &self,
         cluster: &ClusterName,
@@ -168,7 +175,7 @@ impl Sealer {
             SEALED_VERSION if packet.len() < LONG_FRAME => HEAD,
             LONG_VERSION => HEAD + TAG,
             PLAIN_VERSION => return Err(WireError::Plain),
-            // A long one of version 2 is of an agent that showed its key at the end alone.
+            // A long frame with version 2 comes from an older agent, which authenticates frames only at their end.
             other => return Err(WireError::Version(other)),
         };
         let (id, rest) = rest.split_first_chunk::<4>().ok_or(WireError::Foreign)?;
@@ -194,7 +201,7 @@ impl Sealer {
         self.senders.check_and_mark(packet)
     }
 
-    /// See [`Senders::admit`]. After a sender was forgotten, older packets of ours prove nothing.
+    /// See [`Senders::admit`]. If this evicts a sender, our earlier packets no longer count as proof of freshness.
     pub(super) fn admit(&mut self, packet: PacketId) {
         if self.senders.admit(packet).is_some() {
             self.proves_from = self.sent + 1;
@@ -222,16 +229,17 @@ impl Sealer {
     }
 }
 
-/// Tells from the first bytes of a long frame that its sender has a key.
+/// A filter that checks from the first bytes of a long frame whether its sender holds a gossip key.
 #[derive(Debug, Clone)]
 pub struct Gate {
     pub(super) cluster: ClusterName,
-    /// `None` lets everybody pass.
+    /// The accepted keys. `None` means that encryption is off and every frame is allowed.
     pub(super) keyring: Option<Keyring>,
 }
 
 impl Gate {
-    /// True if a frame of that length, which answers that request if there is one, may be read to its end.
+    /// Returns true if the rest of a frame may be read, given its first bytes and total length. For a response,
+    /// `request` is the id of the request that it must answer.
     pub fn admits(&self, begin: &[u8], length: usize, request: Option<PacketId>) -> bool {
         let Some(keyring) = &self.keyring else { return true };
         length < LONG_FRAME || self.is_proven(keyring, begin, length, request).unwrap_or(false)
@@ -254,7 +262,7 @@ impl Gate {
     }
 }
 
-/// Nonce of the tag by which the sender of a long frame shows that it has the key, and what that authenticates.
+/// Returns the nonce and associated data for a long frame's header tag, which proves that the sender has the key.
 fn proof(packet_id: PacketId, associated: &[u8], length: usize) -> (XNonce, Vec<u8>) {
     let mut nonce = packet_id.nonce();
     nonce[BOOT] = 1;
@@ -265,8 +273,7 @@ fn cipher(key: &Key) -> XChaCha20Poly1305 {
     XChaCha20Poly1305::new(key.to_bytes().into())
 }
 
-/// The bytes that are authenticated beside the ciphertext: the head, the cluster's name with its length, and the
-/// identity of the request that is answered.
+/// Builds the AEAD associated data: the header, the length-prefixed cluster name and, for a response, the request's id.
 fn associated(head: &[u8], cluster: &ClusterName, request: Option<PacketId>) -> Vec<u8> {
     // Clusters that share a key must be able to tell each other their names.
     let is_name_exchange = head.get(2) == Some(&(Kind::Refusal as u8));
@@ -310,7 +317,7 @@ mod tests {
         let opened = b.open(&cluster("chronik"), &mut copy, None).unwrap();
         assert_eq!((opened.kind, &*opened.payload), (Kind::Swim, &b"payload"[..]));
         assert_eq!(opened.origin, Some(Origin { packet: id, key: key(1).id() }));
-        // Length by length: names of which one begins the other are two clusters.
+        // A name that is a prefix or an extension of the cluster name must be rejected too.
         for other in ["chronic", "chroni", "chronika"] {
             let error = b.open(&cluster(other), &mut packet.to_vec(), None).unwrap_err();
             assert_eq!(error, WireError::Forged(key(1).id()), "{other}");
@@ -392,7 +399,7 @@ mod tests {
             let packet = opened.origin.unwrap().packet;
             matches!(sealer.admit_request(packet, &opened.payload), Admitted::New(b"ask"))
         };
-        // Though the other one knows its sender well.
+        // `c` must reject a request meant for `b`, even though it knows the sender.
         c.admit(PacketId { number: 0, ..PacketId::from_bytes(&challenge) });
         c.admit(PacketId { boot: BootId([1; BOOT]), number: 0 });
         assert!(!admitted(&mut c), "asked of another");

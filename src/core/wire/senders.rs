@@ -1,47 +1,48 @@
-//! Memory of the packets that were seen: for each sender, a window over the numbers of its latest ones.
+//! Replay protection: keeps a sliding window of recently seen packet numbers for each sender.
 
 use std::collections::BTreeMap;
 
 use super::packet_id::{BootId, PacketId};
 
-/// Distance by which a packet may come behind later ones of its sender. A sender's numbers count all its packets, to
-/// all members: at a hundred packets a second this is ten seconds, and a burst to every member of a large cluster is
-/// within it.
+/// Size of the replay window: how far a packet's number may lag behind the highest seen from its sender. A sender
+/// numbers its packets to all members in one sequence, so this covers ten seconds at a hundred packets per second, or a
+/// burst to every member of a large cluster.
 const WINDOW: u64 = 1024;
 const WORDS: usize = (WINDOW / 64) as usize;
-/// Upper bound on the senders remembered, one for each start of each member. Only holders of a key can fill it.
+/// Maximum number of senders tracked. Each start of each member counts as one sender, and only holders of a gossip key
+/// can add entries.
 pub(super) const MAX_SENDERS: usize = 16_384;
 
-/// The verdict on a packet that may have been seen before.
+/// The result of checking a packet against the replay window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Freshness {
     /// The packet was not seen before.
     New,
-    /// The packet was seen before, or is too old to say.
+    /// The packet was seen before, or is older than the replay window.
     Replayed,
     /// The sender of the packet is unknown.
     Stranger,
 }
 
-/// The latest packets of one sender, up to the number `top`: a bit each, set if it was seen.
+/// One sender's replay window: a bit for each recent packet number up to `top`, set if that packet was seen.
 #[derive(Debug)]
 struct Window {
     top: u64,
     seen: [u64; WORDS],
-    /// Value of the counter of uses when it was last used.
+    /// Value of the use counter when this window last accepted a packet, for least-recently-used eviction.
     used: u64,
 }
 
 impl Window {
-    /// A window in which everything up to `top` counts as seen.
+    /// Creates a window in which every number up to `top` counts as seen.
     fn after(top: u64) -> Self {
         Self { top, seen: [u64::MAX; WORDS], used: 0 }
     }
 
-    /// Marks a number as seen; returns false if it was before, or is too old to say.
+    /// Marks a packet number as seen. Returns false if it was already seen or is older than the window.
     fn try_mark(&mut self, number: u64) -> bool {
         if number > self.top {
-            // The numbers between were not seen; the window holds no more than its length of them.
+            // Mark the skipped numbers as unseen, going back at most one window length.
             let first = (self.top + 1).max(number.saturating_sub(WINDOW - 1));
             for skipped in first..number {
                 self.clear(skipped);
@@ -75,7 +76,7 @@ fn place(number: u64) -> (usize, u64) {
     (usize::try_from(at / 64).expect("below the window's size"), 1 << (at % 64))
 }
 
-/// The senders that are known to run, or to have run a while ago.
+/// The replay windows of all senders that are or recently were running.
 #[derive(Debug, Default)]
 pub(super) struct Senders {
     windows: BTreeMap<BootId, Window>,
@@ -83,7 +84,8 @@ pub(super) struct Senders {
 }
 
 impl Senders {
-    /// Checks whether that packet is new, and marks it as seen, unless its sender is a stranger.
+    /// Checks a packet against its sender's replay window and marks it as seen. Records nothing if the sender is
+    /// unknown.
     pub(super) fn check_and_mark(&mut self, packet: PacketId) -> Freshness {
         self.uses += 1;
         let Some(window) = self.windows.get_mut(&packet.boot) else {
@@ -96,7 +98,8 @@ impl Senders {
         Freshness::New
     }
 
-    /// Remembers the sender from this packet on; returns the sender that was forgotten for it, if there was no room.
+    /// Starts tracking a sender from this packet on. If the table is full, evicts the least recently active sender and
+    /// returns its boot id.
     pub(super) fn admit(&mut self, packet: PacketId) -> Option<BootId> {
         if self.check_and_mark(packet) != Freshness::Stranger {
             return None;

@@ -1,4 +1,4 @@
-//! One agent's end of the network: its keys at each address, and what others prove.
+//! Tests of `Wire`: key selection per peer, limits on per-peer state, and detection of encrypted packets.
 
 use zeroize::Zeroizing;
 
@@ -13,7 +13,7 @@ fn keyring(numbers: &[u8]) -> Keyring {
     Keyring::parse(&lines.join("\n")).unwrap()
 }
 
-/// An agent with these keys, the first of which sends.
+/// Returns a `Wire` with these keys, the first of which is the primary key.
 fn wire(boot: u8, keys: &[u8]) -> Wire {
     let encryption = Encryption { keyring: keyring(keys), boot: [boot; BOOT] };
     Wire::new("chronik".parse().unwrap(), Some(encryption))
