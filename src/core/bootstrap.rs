@@ -1,9 +1,10 @@
-//! The founding decision: single-decree Paxos among server agents, told the time and the dice.
+//! Decides which servers bootstrap the cluster, using single-decree Paxos among their agents. Sans-IO: the clock and
+//! the RNG are injected.
 //!
-//! The servers that found the cluster are agreed on before any of them is told to. The rules of the agreement stand in
-//! `acceptor`, `campaign` and `agreement`, without time. Around them stand the waits (`pace`), the course of a ballot
-//! (`proposer`), the reasons against one (`readiness`), the words of the server and of the operator (`server`,
-//! `operator`), and the decision that follows from what is on disk (`decision`).
+//! The agents agree on the initial configuration (the set of founders) before any server is told to initialise. The
+//! Paxos rules are in `acceptor`, `campaign` and `agreement`, and do not depend on time. Other modules hold the timers
+//! (`pace`), run a ballot (`proposer`), check its preconditions (`readiness`), handle the local server's reports and
+//! operator commands (`server`, `operator`), and compute the decision from the persisted state (`decision`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -118,17 +119,18 @@ pub use status::{Server, Status};
 pub use terms::{MOST_FOUNDERS, NamedFounders, NoFounders, Terms};
 pub use word::{Gone, Said, Uttered, Word, WordId};
 
-/// One server agent's part in the founding.
+/// The bootstrap state machine of one agent.
 ///
-/// Feed it with `handle_*`, with the server's word ([`Self::server_attests`], [`Self::server_asks`], [`Self::server_begins`],
-/// [`Self::established`], [`Self::retract`]) and with the operator's ([`Self::override_founders`], [`Self::resolve`],
-/// [`Self::vouch`], [`Self::forget`], [`Self::reset`]). After each input, drain it:
+/// Its inputs are the `handle_*` methods, the local server's requests and reports ([`Self::server_attests`],
+/// [`Self::server_asks`], [`Self::server_begins`], [`Self::established`], [`Self::retract`]) and operator commands
+/// ([`Self::override_founders`], [`Self::resolve`], [`Self::vouch`], [`Self::forget`], [`Self::reset`]). After each
+/// input, drain its outputs:
 ///
-/// 1. [`Self::poll_save`]: save the record, then hand it back to [`Self::saved`]; repeat until there is none. If that
-///    fails, say so with [`Self::save_failed`], and try again.
-/// 2. [`Self::poll_message`] until there is none. A message that may depend on an unsaved record does not come out, and
-///    neither does a decision, so that skipping step 1 stops the machine and breaks nothing.
-/// 3. Read [`Self::decision`], and call [`Self::handle_timeout`] at [`Self::poll_timeout`].
+/// 1. Call [`Self::poll_save`], write the record to disk and pass it to [`Self::saved`]; repeat until there is none. If
+///    a write fails, call [`Self::save_failed`] and retry.
+/// 2. Call [`Self::poll_message`] until it returns `None`. Messages and decisions that may depend on an unsaved record
+///    are withheld, so skipping step 1 stalls the state machine but is safe.
+/// 3. Read [`Self::decision`], and call [`Self::handle_timeout`] at the time given by [`Self::poll_timeout`].
 #[derive(Debug)]
 pub struct Bootstrap {
     situation: Situation,
@@ -139,13 +141,14 @@ pub struct Bootstrap {
     guard: RollbackGuard,
     /// Seeds that were unanswered at some time while no cluster was known.
     once_silent: BTreeSet<SocketAddr>,
-    /// Reasons against a founding while no cluster is known.
+    /// Reasons why the cluster has not been bootstrapped yet. Empty once a cluster is known.
     waiting: Vec<Reason>,
     outcome: Outcome,
 }
 
 impl Bootstrap {
-    /// Starts from a record that is on disk: the one of the last run, or a blank one with a new id.
+    /// Creates the state machine from a record that is already on disk: that of the previous run, or an empty one with
+    /// a new node id.
     pub fn new(config: Config, record: FoundingRecord, now: Instant, rng: StdRng) -> Self {
         let me = record.node_id();
         let record = record.under(&config.cluster_name, config.words);
@@ -165,16 +168,17 @@ impl Bootstrap {
         bootstrap
     }
 
-    /// Reads a message of `from`, who may have put anything into it: only what is news here is verified.
+    /// Decodes an untrusted message from the peer `from`. Of any replicated state in it, only entries that are new to
+    /// this node are verified and kept.
     ///
     /// # Errors
-    /// It is no message.
+    /// Fails if the bytes are not a valid message.
     pub fn open(&self, from: NodeId, bytes: &[u8]) -> Result<Message, minicbor::decode::Error> {
         let (record, can_ask) = (self.agreement.record(), self.situation.is_in_view(from));
         Message::open(bytes, record, can_ask, |number| self.pace.awaits(from, number))
     }
 
-    /// Takes in a message. `from` is the sender in the authenticated envelope.
+    /// Handles a message from a peer. `from` is the sender named in the authenticated envelope.
     pub fn handle_message(&mut self, from: NodeId, message: &Message, now: Instant) {
         if message.cluster_name != self.situation.config().cluster_name || from == self.agreement.me() {
             return;
@@ -206,44 +210,47 @@ impl Bootstrap {
         self.finish_input(now);
     }
 
-    /// Takes in what gossip and the providers know now.
+    /// Updates the view of peers and seed addresses from gossip and the discovery providers.
     pub fn handle_sightings(&mut self, sightings: Sightings, now: Instant) {
         self.situation.set_sightings(sightings);
         self.finish_input(now);
     }
 
-    /// Takes in other addresses of the server here, and another zone, in which founders are spread.
+    /// Updates the local server's endpoints and its zone. Zones are used to spread the founders.
     pub fn announce(&mut self, endpoints: Endpoints, zone: Option<String>) {
         self.situation.announce(endpoints, zone);
     }
 
-    /// The sightings that were taken in last.
+    /// Returns the view of peers and seed addresses that was last passed in.
     pub(crate) fn sightings(&self) -> &Sightings {
         self.situation.sightings()
     }
 
-    /// Does what is due.
+    /// Runs any timed work that is due, such as starting a ballot or resending a request.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.finish_input(now);
     }
 
-    /// Takes in why the record cannot be read or trusted, [`Reason::Fault`] or [`Reason::OldRecord`]: from now on nothing is voted,
-    /// saved or handed out.
+    /// Records that the persistent state is unreadable or untrusted ([`Reason::Fault`] or [`Reason::OldRecord`]). From
+    /// then on this agent does not vote, save its record or tell the server to bootstrap.
     pub fn handle_fault(&mut self, fault: Reason, now: Instant) {
         self.situation.set_fault(fault);
         self.finish_input(now);
     }
 
-    /// Takes in that what [`Self::poll_save`] gave could not be saved: until it can, nothing is voted, saved or handed
-    /// out. Keep it, try again, and hand it to [`Self::saved`] in the end.
+    /// Records that the record from [`Self::poll_save`] could not be written. Until a write succeeds, this agent does
+    /// not vote, produce further records to save or tell the server to bootstrap. The caller must keep the record,
+    /// retry, and finally pass it to [`Self::saved`].
     pub fn save_failed(&mut self, why: String, now: Instant) {
         self.situation.set_unsaved(why);
         self.finish_input(now);
     }
 
-    /// Takes in that the server asks what to do, by the id that it gives, or else by the one that it has attested; returns the
-    /// decision that it is told. That it is told to bootstrap is noted; tell it once that is on disk. With its wait ends the look at
-    /// the others, so that the next question is another one.
+    /// Handles the local server's request for its decision, and returns that decision. Without `server_id`, the id from
+    /// the server's last report is used.
+    ///
+    /// A `bootstrap` decision for a server without data is written to the record, and must not be passed on until the
+    /// record is saved. It also ends the check that all founders have no data, so a later request needs a new check.
     pub fn server_asks(&mut self, server_id: Option<&ServerId>, now: Instant) -> Decision {
         let server = self.situation.server();
         let server_id = server_id.or(server.map(|server| &server.server_id)).cloned();
@@ -260,8 +267,8 @@ impl Bootstrap {
         decision
     }
 
-    /// Takes in that the server is started now, and returns the decision that it is started by; start it once that is on disk,
-    /// and not at all if the decision is to wait.
+    /// Records that the local server is about to be started, and returns the decision to start it with. The caller must
+    /// start the server only after the record is saved, and not at all if the decision is to wait.
     pub fn server_begins(&mut self, report: ServerReport, now: Instant) -> Decision {
         self.situation.set_begins(true);
         self.server_attests(report, now);
@@ -275,10 +282,11 @@ impl Bootstrap {
         decision
     }
 
-    /// Takes in the server's report that its group exists, and of its voters.
+    /// Handles the local server's report that its cluster is running, together with its voter list.
     ///
     /// # Errors
-    /// The report is about another cluster, or names a voter that there is not, or one twice: it changes nothing.
+    /// Fails if the report is about another cluster, names an unknown voter or names a voter twice. The report is then
+    /// not stored.
     pub fn established(&mut self, report: &EstablishedReport, now: Instant) -> Result<(), ReportRefused> {
         let result = self.take_report(report);
         let refused = matches!(result, Err(ReportRefused::OtherCluster { .. }));
@@ -287,17 +295,17 @@ impl Bootstrap {
         result
     }
 
-    /// Takes in the server's own list of voters, while that is to be compared with the one that counts here. It is kept in memory
-    /// and told to nobody.
+    /// Sets the local server's own voter list, for comparison with the list that the agents use. It is kept in memory
+    /// only and is not replicated.
     pub fn server_lists(&mut self, list: Option<EstablishedReport>, now: Instant) {
         self.situation.set_server_list(list);
         self.finish_input(now);
     }
 
-    /// Keeps this cluster, and gives up every other one that stands under this name.
+    /// Resolves a split brain: keeps the cluster `kept` and gives up every other active cluster with the same name.
     ///
     /// # Errors
-    /// No such cluster stands.
+    /// Fails if `kept` is not an active cluster.
     pub fn resolve(&mut self, kept: ClusterId, by: Speaker, now: Instant) -> Result<(), ResolveRefused> {
         let standing = self.agreement.record().standing();
         if !standing.clusters.contains_key(&kept) {
@@ -309,10 +317,10 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Gives up this cluster.
+    /// Issues an operator directive that gives up (retires) the cluster `id`.
     ///
     /// # Errors
-    /// No such cluster stands.
+    /// Fails if `id` is neither an active cluster nor a proposed override.
     pub fn give_up(&mut self, id: ClusterId, by: Speaker, now: Instant) -> Result<(), ResolveRefused> {
         let is_offered = self.offers().iter().any(|offer| offer.founding.id() == id);
         if !is_offered && !self.agreement.record().standing().clusters.contains_key(&id) {
@@ -322,21 +330,22 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Counts no more a node, or an address that never answered, which an operator calls gone for good, until it is heard from.
+    /// Issues an operator directive that a node, or a seed address that never answered, is permanently gone. It no
+    /// longer counts towards the server limit unless it responds again.
     ///
     /// # Errors
-    /// It is alive, or does not count.
+    /// Fails if the node is alive, or if the node or address is not counted.
     pub fn vouch(&mut self, gone: Gone, by: Speaker, now: Instant) -> Result<(), VouchRefused> {
         let said = departure::vouched(gone, &self.situation)?;
         self.speak(said, by, now);
         Ok(())
     }
 
-    /// Forgets a failed or left node: nothing that it has reported counts any more. `last` is its last life, if it is a member.
-    /// Returns whether it goes on counting, because it may have given a vote.
+    /// Forgets a node that has failed or left, so that its reports are ignored. `last` is its last known generation, if
+    /// it is a gossip member. Returns true if it still counts towards the server limit because it may have voted.
     ///
     /// # Errors
-    /// It is alive, or unknown.
+    /// Fails if the node is alive or unknown.
     pub fn forget(
         &mut self,
         id: NodeId,
@@ -349,11 +358,11 @@ impl Bootstrap {
         Ok(self.situation.counted().ids.contains_key(&id))
     }
 
-    /// The record of the server after this one, which gives up its id, its votes and its cluster: save it, and start the machine
-    /// and gossip anew from it.
+    /// Returns the record for a new node identity, without this node's id, votes and cluster. The caller must save it,
+    /// then restart this state machine and gossip from it.
     ///
     /// # Errors
-    /// The cluster is established, and losing it is not allowed.
+    /// Fails if the cluster has been reported as running and `loss` does not allow data loss.
     pub fn reset(&self, key: NodeKey, loss: DataLoss, by: Speaker) -> Result<FoundingRecord, ResetRefused> {
         let established = self.outcome.cluster.as_ref().filter(|cluster| cluster.established);
         let by = Some(by).filter(|_| self.situation.sightings().duplicate.is_none());
@@ -363,47 +372,50 @@ impl Bootstrap {
         }
     }
 
-    /// The nodes that are forgotten, on disk, each in its last life if that is known.
+    /// Returns the nodes that operators have forgotten, according to the saved record, each with its last generation.
+    /// Nodes without a known generation are omitted.
     pub fn forgotten(&self) -> BTreeMap<NodeId, LastLife> {
         let forgotten = self.outbox.record().knowledge.forgotten().into_values();
         forgotten.filter_map(|forgotten| Some((forgotten.id, forgotten.last?))).collect()
     }
 
-    /// Takes in a doubt about the record: unless a founding is known here, which settles all votes, this node votes no more.
+    /// Records evidence that this node's record was copied or rolled back. The node stops voting, unless it already
+    /// knows a chosen initial configuration, which makes earlier votes irrelevant.
     pub fn doubt(&mut self, doubt: Doubt, now: Instant) {
         self.agreement.doubt(doubt);
         self.finish_input(now);
     }
 
-    /// The record of a new node in this one's place, if nothing is lost with this one's id.
+    /// Returns a record with a new identity to replace this node's, or `None` if giving up the current id would lose
+    /// something, such as a vote or the link to the server's data.
     pub fn afresh(&self, new_key: NodeKey) -> Option<FoundingRecord> {
         self.agreement.record().afresh(new_key).filter(|_| !self.situation.server_holds_data())
     }
 
-    /// The reason for which the record cannot be relied on, if there is one.
+    /// Returns the reason why the persistent state cannot be read, trusted or written, if there is one.
     pub fn fault(&self) -> Option<&Reason> {
         self.situation.fault()
     }
 
-    /// True if what is known of clusters here is on disk.
+    /// Returns true if the replicated state and the local server's start history have no unsaved changes.
     pub fn is_durable(&self) -> bool {
         let (saved, latest) = (self.outbox.record(), self.agreement.record());
         saved.knowledge == latest.knowledge && saved.notes == latest.notes
     }
 
-    /// The record to save, if it changed.
+    /// Returns the record to write to disk, if it has changed.
     pub fn poll_save(&mut self) -> Option<Unsaved> {
         if self.situation.fault().is_some() { None } else { self.outbox.poll_save(self.agreement.record()) }
     }
 
-    /// The record that [`Self::poll_save`] gave last, or that this machine started from: for a caller that has to save
-    /// something else in the same file.
+    /// Returns the record that [`Self::poll_save`] last returned, or the initial record. For callers that must rewrite
+    /// the file because other data in it has changed.
     pub fn repeat_save(&self) -> Unsaved {
         self.outbox.repeat_save()
     }
 
-    /// Takes in that a record is saved: it would be found after a power failure. What waited for it is free, and a
-    /// disk that refused before takes writes again.
+    /// Confirms that a record is durable, meaning that it would survive a power failure. Releases the messages and the
+    /// decision that waited for it, and clears any earlier write failure.
     pub fn saved(&mut self, unsaved: Unsaved, now: Instant) {
         self.outbox.saved(unsaved);
         if self.situation.clear_unsaved() {
@@ -413,69 +425,73 @@ impl Bootstrap {
         }
     }
 
-    /// The next message to send. It may be lost, repeated and reordered on the way.
+    /// Returns the next message to send. The protocol tolerates loss, duplication and reordering.
     pub fn poll_message(&mut self) -> Option<Outgoing> {
         self.outbox.poll_message()
     }
 
-    /// Time at which to call [`Self::handle_timeout`], if nothing happens before.
+    /// Returns the time at which to call [`Self::handle_timeout`], unless another input arrives first.
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.pace.wake()
     }
 
-    /// The decision for the server, as far as it is on disk.
+    /// Returns the decision for the local server, computed from the saved record.
     pub fn decision(&self) -> &Decision {
         &self.outcome.decision
     }
 
-    /// Things to see to beside a decision that can be carried out.
+    /// Returns warnings that need attention but do not prevent the server from acting on the decision.
     pub fn remarks(&self) -> &[Reason] {
         &self.outcome.remarks
     }
 
-    /// The operators' foundings that are known here, each with the founders that have not accepted it.
+    /// Returns the known operator overrides, each with the founders that have not accepted it.
     pub fn offers(&self) -> Vec<Offer> {
         offer::offers(self.agreement.knowledge()).collect()
     }
 
-    /// The words of operators on clusters, and on whom they call gone for good and who has not answered since.
+    /// Returns the operator directives about clusters, and those that declare a node or address gone if it is not
+    /// responding now.
     pub fn words(&self) -> Vec<Uttered> {
         let is_answered = |said: &Said| said.gone().is_some_and(|gone| self.situation.answers(gone));
         word::uttered(&self.agreement.knowledge().words).filter(|word| !is_answered(&word.said)).collect()
     }
 
-    /// The agent beside each server that holds data of the cluster that is meant here.
+    /// Returns, for each server that holds data of this node's cluster, the id of its agent.
     pub fn holders(&self) -> &BTreeMap<ServerId, NodeId> {
         &self.outcome.holders
     }
 
-    /// The cluster that is meant here, as far as it is on disk. Gossip announces its id, its index and whether it is established.
+    /// Returns this node's cluster according to the saved record. Gossip advertises its id, its configuration index and
+    /// whether it is established.
     pub fn cluster(&self) -> Option<&Cluster> {
         self.outcome.cluster.as_ref()
     }
 
-    /// The proof of that cluster's founding; `None` if it was not founded by its agents.
+    /// Returns the certificate for the initial configuration of this node's cluster, or `None` if it has none, as for
+    /// an adopted cluster.
     pub fn certificate(&self) -> Option<&Certificate> {
         self.agreement.knowledge().foundings.get(&self.outcome.cluster.as_ref()?.id)
     }
 
-    /// The digest of what is known here, as far as it is on disk; `None` if that is nothing.
+    /// Returns the digest of the saved replicated state, or `None` if that state is empty.
     pub fn knowledge(&self) -> Option<u64> {
         self.outbox.record().knowledge.digest(self.situation.config().words)
     }
 
-    /// The agent beside the leader, as far as it has said a word about the server here of late.
+    /// Returns the id of the leader's agent, if it has recently sent an admission status for the local server.
     pub fn admits(&self) -> Option<NodeId> {
         self.situation.admits()
     }
 
-    /// True if the server is on its way among the members: somebody waits to start it without data, or it has begun and is on no list.
+    /// Returns true if the local server is joining: it has no data and is waiting to be started, or it has been started
+    /// and is not in a voter list yet.
     pub fn server_comes(&self, now: Instant) -> bool {
         let is_newcomer = self.agreement.record().notes.as_ref().is_some_and(|notes| notes.newcomer);
         self.situation.is_seen_blank(now) || is_newcomer && self.situation.server_holds_data()
     }
 
-    /// True if this node may have a vote: it has given one that is on disk, or may give one in this life.
+    /// Returns true if this node has cast a Paxos vote, or is configured so that it may cast one.
     pub fn may_vote(&self) -> bool {
         let config = self.situation.config();
         let takes_part = config.role == Role::Server
@@ -484,17 +500,18 @@ impl Bootstrap {
         takes_part || self.has_voted()
     }
 
-    /// True if this node has given a vote, on disk or about to be.
+    /// Returns true if this node has made a Paxos promise or accept, whether or not that is saved yet.
     pub fn has_voted(&self) -> bool {
         self.agreement.record().has_voted()
     }
 
-    /// The highest number of a member that this node has on disk as given; `None` if no cluster is known here.
+    /// Returns the highest member ordinal ever assigned according to the saved record, or `None` if no cluster is
+    /// known.
     pub fn number_on_disk(&self) -> Option<u16> {
         Some(self.outbox.record().reading().highest_number(self.cluster()?.id))
     }
 
-    /// The server's word about its data, to be gossiped.
+    /// Returns whether the local server has reported having data, for publication in gossip.
     pub fn attestation(&self) -> Attestation {
         self.situation.attestation()
     }

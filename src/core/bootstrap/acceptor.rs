@@ -1,4 +1,4 @@
-//! The acceptor: promises and accepts of one server. Every change here is saved before the answer leaves.
+//! Implements the Paxos acceptor. Every promise and accept is saved to disk before the response is sent.
 
 use super::{
     ballot::Ballot,
@@ -12,28 +12,28 @@ use super::{
 };
 use crate::node::ClusterName;
 
-/// The part that this server takes in ballots now.
+/// The local settings and state that determine how this node takes part in a ballot.
 #[derive(Debug, Clone)]
 pub(super) struct Participation<'a> {
-    /// The cluster that it wants to be part of.
+    /// Name of the cluster that this node is configured for.
     pub(super) cluster_name: &'a ClusterName,
-    /// Its terms, or the reason for which it takes part in nothing now.
+    /// This node's bootstrap settings, or the reason why it currently refuses all ballots.
     pub(super) terms: Result<&'a Terms, Refusal>,
-    /// Its entry in a founding.
+    /// This node's entry for an initial configuration.
     pub(super) founder: &'a Founder,
-    /// Its zone, such as a data centre.
+    /// This node's zone, such as a data centre.
     pub(super) zone: Option<&'a str>,
-    /// The servers that it counts, itself included.
+    /// The servers that this node counts as possible Paxos participants, including itself.
     pub(super) counted: &'a Counted,
-    /// The most of them that its terms bear; `None` if they bear any number.
+    /// Maximum number of participants for which quorums still overlap; `None` if there is no limit.
     pub(super) most: Option<usize>,
 }
 
 impl FoundingRecord {
-    /// Answers a `Prepare`.
+    /// Handles a `Prepare` (Paxos phase 1) and returns the response.
     ///
-    /// The promised ballot itself is promised again: the first answer may have been lost, and the same promise with
-    /// what was accepted since takes nothing back.
+    /// A repeated `Prepare` for the promised ballot is promised again, because the first response may have been lost.
+    /// This is safe: the new promise includes anything accepted since.
     pub(super) fn answer_prepare(&mut self, prepare: &Prepare, part: &Participation<'_>) -> Body {
         if self.knows_cluster() {
             return Body::known(&self.knowledge);
@@ -45,7 +45,7 @@ impl FoundingRecord {
         Body::Promise(Box::new(self.promise(prepare.ballot, part)))
     }
 
-    /// The promise of `ballot`, which must stand in the record already.
+    /// Builds the promise for `ballot`, which the caller must already have stored in the record.
     fn promise(&self, ballot: Ballot, part: &Participation<'_>) -> Promise {
         Promise {
             ballot,
@@ -58,7 +58,7 @@ impl FoundingRecord {
         }
     }
 
-    /// Answers an `Accept`.
+    /// Handles an `Accept` (Paxos phase 2) and returns the response.
     pub(super) fn answer_accept(&mut self, accept: &Accept, part: &Participation<'_>) -> Body {
         if self.knows_cluster() {
             return Body::known(&self.knowledge);
@@ -79,8 +79,8 @@ impl FoundingRecord {
         Body::Accepted(Acceptance::sign(&self.key, part.cluster_name, *ballot, terms, founding).into())
     }
 
-    /// The founding that this server accepted last, unless its cluster is over: a vote for that counts no more. While no cluster
-    /// stands, every founding that is known is of one that is over.
+    /// Returns the configuration that this node last accepted, unless its cluster is retired, which voids the vote.
+    /// This assumes that no cluster is active, so that any certified configuration belongs to a retired cluster.
     pub(super) fn accepted_now(&self) -> Option<&Accepted> {
         let Knowledge { foundings, retired, .. } = &self.knowledge;
         let is_over = |founding: &Founding| {
@@ -101,8 +101,8 @@ impl FoundingRecord {
                 || matches!(terms, Terms::Named(_)) && have_migrated())
     }
 
-    /// Checks what both phases require: taking part, the same terms, no promise to a higher ballot, and no more servers than the
-    /// terms bear among those that either side counts.
+    /// Checks the conditions common to both Paxos phases: this node takes part, the bootstrap settings match, no higher
+    /// ballot was promised, and the servers counted by proposer and acceptor together are within the server limit.
     fn check(
         &self,
         ballot: Ballot,
@@ -111,11 +111,11 @@ impl FoundingRecord {
         part: &Participation<'_>,
     ) -> Result<(), Refusal> {
         let mine = part.terms?;
-        // Another record with this key may have given votes: this one's are worth nothing, here and after every restart.
+        // Another record with this key may have voted, so this one must not vote, even after a restart.
         if self.doubt.is_some() {
             return Err(Refusal::Fault);
         }
-        // It waits for the other founders of an operator's founding, and founds nothing else meanwhile.
+        // While an accepted override waits for its other founders, this node votes for no other configuration.
         if self.pending().is_some() {
             return Err(Refusal::NotTakingPart);
         }
@@ -137,8 +137,8 @@ impl FoundingRecord {
         if both.len() > most {
             return Err(Refusal::TooManyServers);
         }
-        // A proposer that does not know of this server, or of one that is counted here, has not weighed whether it is one too many
-        // beside those that others count.
+        // The proposer must count this server and every server counted here. Otherwise it has not checked them against
+        // the server limit together with those that other acceptors count.
         if !counted.ids.contains_key(&self.node_id()) || both.len() > counted.len() {
             return Err(Refusal::NotCounted);
         }
@@ -161,8 +161,8 @@ fn check_founding(accept: &Accept, part: &Participation<'_>) -> Result<(), Refus
     if !genuine {
         return Err(Refusal::NotGenuine);
     }
-    // A founding that was taken over may be chosen already, with this server listed as it was before it moved:
-    // refusing it for ever would leave the others with a founding that they can neither finish nor drop.
+    // A configuration carried over from an earlier ballot may already be chosen, and may list this server's old
+    // addresses. Rejecting it would leave the other nodes with a configuration that they can neither complete nor drop.
     let is_new = founding.ballot() == accept.ballot;
     let listed = founding.founder(part.founder.id);
     if is_new && listed.is_some_and(|listed| listed != part.founder) {

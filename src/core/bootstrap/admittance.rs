@@ -1,5 +1,6 @@
-//! The word of the agent beside the leader about the place of this server among the members: whether it is on their list, and for
-//! what it waits. It is heard every few seconds, kept in memory for that long, and decides nothing but when a server is started.
+//! Holds the admission status that the leader's agent sends for the local server: whether it is a member, and what it
+//! is waiting for. The status is refreshed every few seconds, is kept only in memory, and affects only when the server
+//! is started.
 
 use std::time::{Duration, Instant};
 
@@ -8,32 +9,32 @@ use minicbor::{Decode, Encode};
 use super::{cluster::Voter, founding::ClusterId, reason::Reason};
 use crate::node::NodeId;
 
-/// Time for which a word counts: the agent beside the leader looks every two seconds, and a look takes up to three.
+/// Lifetime of an admission status. The leader's agent polls every two seconds, and a poll takes up to three.
 const COUNTS_FOR: Duration = Duration::from_secs(10);
-/// Most members on a list, as of voters in a report.
+/// Maximum number of members in a status, the same as the limit on voters in a report.
 const MOST_MEMBERS: usize = 64;
-/// Most bytes of a sentence.
+/// Maximum length in bytes of a text field.
 const MOST_BYTES: usize = 512;
 
-/// The place of one server among the members.
+/// One server's admission status, as sent by the leader's agent.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Admittance {
     /// The cluster.
     #[n(0)]
     pub cluster_id: ClusterId,
-    /// Set if the server is on the list, with a vote or without, so that it may be started.
+    /// True if the server is in the cluster configuration, as a voter or a learner, and so may be started.
     #[n(1)]
     pub is_listed: bool,
-    /// The reason for which it is not, or has no vote.
+    /// The reason why the server has not been added or promoted yet.
     #[n(2)]
     pub wait: Option<Held>,
-    /// All members on the list, those without a vote included; empty unless this server is one of them.
+    /// All members, including learners; empty unless this server is one of them.
     #[n(3)]
     pub members: Vec<Voter>,
 }
 
-/// The reason for which a server is not admitted, or has no vote.
+/// The reason why a server has not been added to the cluster or promoted to voter.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Held {
     /// This voter is gone and has not been replaced yet.
@@ -42,19 +43,20 @@ pub enum Held {
     /// This voter is down.
     #[n(1)]
     VoterDown(#[n(0)] String),
-    /// There are as many voters as are kept, of which there is the greatest number.
+    /// The cluster has enough voters. The fields are the current number and the configured maximum.
     #[n(2)]
     EnoughVoters(#[n(0)] u64, #[n(1)] u64),
-    /// It holds data and was taken off the list.
+    /// The server has data but was removed from the cluster.
     #[n(3)]
     Removed,
-    /// Another one: a sentence, and its remedy.
+    /// Any other reason, as a description and a remedy.
     #[n(4)]
     Other(#[n(0)] String, #[n(1)] String),
 }
 
 impl Admittance {
-    /// True if it keeps the bounds that every honest word does, and holds nothing that a command line could mistake.
+    /// Returns true if the status is within the size limits and has no characters that could be misread on a command
+    /// line.
     pub(super) fn is_sound(&self) -> bool {
         let plain = |text: &str| text.len() <= MOST_BYTES && !text.chars().any(char::is_control);
         let is_address = |address: &String| plain(address) && !address.contains([',', ' ', '=']);
@@ -69,7 +71,7 @@ impl Admittance {
 }
 
 impl Held {
-    /// The reason that the server is told.
+    /// Converts this to the reason that is shown in the server's decision.
     pub(super) fn reason(&self, cluster_id: ClusterId) -> Reason {
         match self.clone() {
             Self::VoterToReplace(voter) => Reason::VoterToReplace { voter },
@@ -83,28 +85,28 @@ impl Held {
     }
 }
 
-/// The last word that was heard.
+/// The latest admission status received, with its arrival time and sender.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Heard(Option<(Admittance, Instant)>, Option<NodeId>);
 
 impl Heard {
-    /// Takes in a word.
+    /// Stores an admission status, replacing the previous one.
     pub(super) fn hear(&mut self, from: NodeId, word: Admittance, now: Instant) {
         *self = Self(Some((word, now)), Some(from));
     }
 
-    /// The node whose word it is, while one counts.
+    /// Returns the sender of the status, unless the status has expired.
     pub(super) fn from(&self) -> Option<NodeId> {
         self.1.filter(|_| self.0.is_some())
     }
 
-    /// Forgets a word that counts no more; returns the time at which the present one ends.
+    /// Discards the status if it has expired. Otherwise returns its expiry time.
     pub(super) fn end(&mut self, now: Instant) -> Option<Instant> {
         self.0.take_if(|(_, at)| *at + COUNTS_FOR <= now);
         self.0.as_ref().map(|(_, at)| *at + COUNTS_FOR)
     }
 
-    /// The word about this cluster.
+    /// Returns the stored status if it is about this cluster.
     pub(super) fn about(&self, cluster_id: ClusterId) -> Option<&Admittance> {
         self.0.as_ref().map(|(word, _)| word).filter(|word| word.cluster_id == cluster_id)
     }

@@ -1,4 +1,4 @@
-//! Ballots: the numbers by which attempts to found are ordered.
+//! Defines Paxos ballot numbers, which order the attempts to agree on the initial configuration.
 
 use std::fmt;
 
@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::cbor;
 use crate::node::NodeId;
 
-/// One attempt to agree on a founding. Ballots are ordered by round, then by node, so that no two nodes ever run the
-/// same one; a node never runs one twice, because it saves its own promise before the ballot is announced.
+/// A Paxos ballot number, identifying one attempt to agree on the initial configuration. Ballots are ordered by round,
+/// then by node, so two nodes never use the same one. A node never reuses a ballot, because it saves its own promise
+/// before announcing it.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
@@ -24,12 +25,12 @@ pub struct Ballot {
     pub node: NodeId,
 }
 
-/// Rounds that a ballot may be ahead: far more than all servers together begin while one is away, and so few that no message
-/// uses up the numbers.
+/// Maximum number of rounds by which a ballot may exceed the last promise. It is far more than all servers could start
+/// while one is offline, but small enough that no message can exhaust the round numbers.
 const AHEAD: u64 = 1 << 32;
 
 impl Ballot {
-    /// True if the round is not far beyond the ballot that was promised last.
+    /// Returns true if this ballot's round is at most `AHEAD` rounds above the last promised ballot.
     pub(super) fn follows(&self, promised: Option<Self>) -> bool {
         self.round.saturating_sub(promised.map_or(0, |promised| promised.round)) <= AHEAD
     }

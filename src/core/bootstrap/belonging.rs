@@ -1,4 +1,4 @@
-//! The cluster of which the server beside this agent is, whatever else stands.
+//! Determines which cluster the local server belongs to, even if several clusters are active.
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::node::NodeId;
 
-/// The cluster that is meant at this node, if that is not left open by what stands.
+/// Returns the cluster that this node selects as its own, or `None` if there is none or the choice is ambiguous.
 pub(super) fn meant(
     saved: &FoundingRecord,
     situation: &Situation,
@@ -43,8 +43,9 @@ pub(super) fn bypasses_founders(
 }
 
 impl Facts<'_> {
-    /// The cluster that is meant here: the one that an operator allows, else the proven one that is this server's own, else the
-    /// only one.
+    /// Selects this node's cluster. With `--cluster-id`, only that cluster qualifies. Otherwise the order of preference
+    /// is the local server's own cluster, the only active cluster, and a cluster with this node as a founder whose
+    /// rivals can be ignored.
     pub(super) fn meant(&self) -> Option<ClusterId> {
         let clusters = &self.standing.clusters;
         if let Some(pinned) = self.situation.pinned() {
@@ -83,9 +84,15 @@ impl Facts<'_> {
         !(has_joined || holders.contains_key(&server.server_id) || cluster.voters.iter().any(is_local))
     }
 
-    /// The proven cluster of which the server beside this agent is: this node has accepted an operator's founding of it; or the server
-    /// holds its data, was told to found it, or has reported it; or it is established and this node one of its founders. Else it is the
-    /// one that the server itself has reported. No rival takes a decision about it away.
+    /// Returns the active cluster that the local server belongs to. A rival cluster never displaces it.
+    ///
+    /// Clusters with a known initial configuration come first, in this order:
+    ///
+    /// 1. This node has accepted the override that creates the cluster.
+    /// 2. The local server holds its data, was told to bootstrap it, or has reported it.
+    /// 3. The cluster is established and this node is one of its founders.
+    ///
+    /// Otherwise the result is the cluster that the local server has reported.
     fn own(&self) -> Option<ClusterId> {
         let Self { saved, situation, standing } = self;
         let held = situation.server().filter(|server| server.has_state).and_then(|server| server.cluster_id);
@@ -105,8 +112,9 @@ impl Facts<'_> {
         proven.or(reported.filter(|id| standing.clusters.contains_key(id)))
     }
 
-    /// True if this founder is one by its own will: it has accepted the founding, or was told to begin, or it would accept one on these
-    /// terms. Anybody can sign that others found a cluster.
+    /// Returns true if this node consents to being a founder of the cluster: it accepted the initial configuration, its
+    /// server was already told to start, or the configuration matches its own bootstrap settings. Other nodes'
+    /// signatures are not enough, because any node can sign a configuration that names others.
     pub(super) fn has_agreed(&self, cluster: &Cluster) -> bool {
         let Self { saved, situation, .. } = self;
         let is_operators = cluster.founding.as_ref().is_some_and(|founding| founding.operator().is_some());
@@ -115,7 +123,8 @@ impl Facts<'_> {
         let own_terms = situation.config().terms.as_ref();
         let is_acceptable = match cluster.founding.as_ref().filter(|_| proof.is_none()) {
             None => is_operators || terms == own_terms,
-            // Without a certificate there are no terms to compare, and no founder has consented to an override.
+            // Without a certificate there are no bootstrap settings to compare, and no founder has consented to an
+            // override.
             Some(founding) => {
                 saved.reading().former_ids().own().is_some_and(|own| own.cluster_id == Some(cluster.id))
                     || is_operators && saved.words == Words::Everywhere

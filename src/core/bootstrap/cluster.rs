@@ -1,4 +1,4 @@
-//! A cluster that exists: its founders and its voters.
+//! Describes an existing cluster: its founders and its voters.
 
 use std::fmt;
 
@@ -11,29 +11,29 @@ use super::{
 };
 use crate::node::{Endpoints, NodeId, NodeName};
 
-/// Everything that is known of a cluster, computed from the words of its founders and servers.
+/// The known state of a cluster, derived from its initial configuration and its servers' reports.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct Cluster {
-    /// Its identity.
+    /// The cluster id.
     #[n(0)]
     pub id: ClusterId,
-    /// Its founding; `None` if a server reported a cluster that is older than its agents.
+    /// The initial configuration; `None` if the cluster existed before its agents and is known only from reports.
     #[n(1)]
     pub founding: Option<Founding>,
-    /// The servers that vote in it: the founders, until a server reports others.
+    /// The current voters. These are the founders until a server reports a voter list.
     #[n(2)]
     pub voters: Vec<Voter>,
-    /// Version of `voters`, in the servers' own count; 0 until a server reports.
+    /// Version of `voters`, as numbered by the servers; 0 until a server reports a list.
     #[n(3)]
     pub config_index: u64,
-    /// True if a server reported that the group exists.
+    /// True if a server has reported that the cluster is running.
     #[n(4)]
     pub established: bool,
 }
 
-/// A server with a vote in the group, as far as it is known.
+/// A voting member of the cluster. Some of its details may be unknown.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
@@ -41,25 +41,26 @@ pub struct Voter {
     /// Its agent's id; `None` if the server named an endpoint that no known agent announces.
     #[cbor(n(0), with = "cbor::maybe_node_id")]
     pub id: Option<NodeId>,
-    /// Its number: a founder's from the founding, any other's from its admission, if the server gives numbers.
+    /// The voter's member number. A founder's comes from the initial configuration; other voters get one on admission,
+    /// if the server numbers its members.
     #[n(1)]
     pub ordinal: Option<u16>,
-    /// Its name, if it is known.
+    /// The voter's node name, if known.
     #[n(2)]
     pub name: Option<VoterName>,
-    /// Its addresses, as far as they are known.
+    /// The voter's known endpoints.
     #[cbor(n(3), with = "cbor::endpoints")]
     pub endpoints: Endpoints,
 }
 
-/// The name of a voter, for people.
+/// The display name of a voter.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(transparent)]
 #[cbor(transparent)]
 pub struct VoterName(#[cbor(n(0), with = "cbor::text")] pub NodeName);
 
 impl Voter {
-    /// The founder with this number.
+    /// Creates the voter entry for a founder with the given ordinal.
     pub(super) fn founder(ordinal: u16, founder: &Founder) -> Self {
         Self {
             id: Some(founder.id),
@@ -69,7 +70,7 @@ impl Voter {
         }
     }
 
-    /// True if both are the same voter, whatever else is known of it.
+    /// Returns true if both entries refer to the same voter. Compares ids, or endpoints if neither has an id.
     pub(super) fn names_the_same(&self, other: &Self) -> bool {
         match (self.id, other.id) {
             (Some(one), Some(other)) => one == other,
@@ -77,7 +78,7 @@ impl Voter {
         }
     }
 
-    /// True if this voter is the server of agent `id`, which announces `endpoints`.
+    /// Returns true if this voter is the server of the agent `id`, which advertises `endpoints`.
     pub fn is(&self, id: NodeId, endpoints: &Endpoints) -> bool {
         match self.id {
             Some(voter) => voter == id,
@@ -87,7 +88,7 @@ impl Voter {
 }
 
 impl fmt::Display for Voter {
-    /// Its name, else its id, else one of its endpoints.
+    /// Writes the voter's name, falling back to its id and then to one of its endpoints.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.name, self.id, self.endpoints.first_key_value()) {
             (Some(VoterName(name)), ..) => name.fmt(f),
@@ -99,7 +100,7 @@ impl fmt::Display for Voter {
 }
 
 impl Cluster {
-    /// A cluster that was just founded.
+    /// Creates a newly bootstrapped cluster, whose voters are its founders.
     pub fn founded(founding: Founding) -> Self {
         let voters = (1..)
             .zip(founding.founders())
@@ -108,22 +109,22 @@ impl Cluster {
         Self { id: founding.id(), founding: Some(founding), voters, config_index: 0, established: false }
     }
 
-    /// True if this node is one of its founders.
+    /// Returns true if the node `id` is one of the founders.
     pub(super) fn has_founder(&self, id: NodeId) -> bool {
         self.founding.as_ref().is_some_and(|founding| founding.founder(id).is_some())
     }
 
-    /// True if the word of this node on the members counts: it is a founder's or a voter's.
+    /// Returns true if the node `id` is a founder or a voter, and is therefore trusted on membership.
     pub fn has_say(&self, id: NodeId) -> bool {
         self.has_founder(id) || self.has_voter(id)
     }
 
-    /// True if this node's server votes.
+    /// Returns true if the server of the node `id` is a voter.
     pub fn has_voter(&self, id: NodeId) -> bool {
         self.voters.iter().any(|voter| voter.id == Some(id))
     }
 
-    /// A cluster that a server with data belongs to, and that no agent founded.
+    /// Creates a cluster that the agents did not bootstrap and know only from a server's report.
     pub(super) fn reported(id: ClusterId) -> Self {
         Self { id, founding: None, voters: Vec::new(), config_index: 0, established: true }
     }

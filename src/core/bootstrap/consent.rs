@@ -1,4 +1,4 @@
-//! The word of one founder about an operator's founding.
+//! Defines a founder's reply to an operator override (`bootstrap override`).
 
 use std::{collections::BTreeSet, fmt};
 
@@ -7,32 +7,32 @@ use serde::{Deserialize, Serialize};
 
 use super::{founding::ClusterId, listing::Listing};
 
-/// The word of one founder about an operator's founding.
+/// A founder's reply to an operator override: acceptance, or the reason for refusing.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(rename_all = "snake_case")]
 pub enum Consent {
-    /// It has accepted it, for ever.
+    /// The founder has accepted the override. This is irrevocable.
     #[n(0)]
     Accepted,
-    /// It knows clusters that the founding does not end.
+    /// Refused: the founder knows these clusters, which the override does not replace.
     #[n(1)]
     Unnamed(#[n(0)] BTreeSet<ClusterId>),
-    /// A group exists.
+    /// Refused: this cluster is already running.
     #[n(2)]
     Established(#[n(0)] ClusterId),
-    /// Its server has begun, or holds data.
+    /// Refused: the founder's server has been started or has data.
     #[n(3)]
     Begun,
-    /// It votes no more: see [`Doubt`](super::Doubt).
+    /// Refused: the founder no longer votes because its record is untrusted. See [`Doubt`](super::Doubt).
     #[n(4)]
     Doubted,
-    /// It has not heard it from its own operator, and takes no word of others: there is no group key.
+    /// Refused: there is no gossip key, so the founder accepts only an override issued at its own agent.
     #[n(5)]
     Unsaid,
 }
 
 impl fmt::Display for Consent {
-    /// The founder's reason, to follow its name.
+    /// Writes the reply as a phrase that follows the founder's name.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Accepted => f.write_str("has accepted"),

@@ -1,5 +1,5 @@
-//! The servers that may have a vote, as one node counts them. Every ballot carries the set of its proposer, so that two nodes
-//! that know of different servers notice together when there are too many.
+//! Tracks the servers that may cast a Paxos vote. Every ballot carries the proposer's set, so nodes that know different
+//! servers can detect that together they exceed the server limit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,37 +11,38 @@ use minicbor::{Decode, Encode};
 use super::cbor;
 use crate::node::NodeId;
 
-/// Most entries that are read from others: far more than any terms bear.
+/// Maximum number of entries decoded per list from a peer. It is far above any server limit.
 const MAX_ENTRIES: u64 = 4_096;
 
-/// Servers that may have a vote.
+/// The servers that may cast, or may have cast, a Paxos vote.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Counted {
-    /// Those that are known, each with the address of its agent.
+    /// Servers with a known node id, each with its agent's address.
     pub ids: BTreeMap<NodeId, SocketAddr>,
-    /// Addresses that a provider lists and that have never answered.
+    /// Seed addresses that a discovery provider lists but that have never answered.
     pub silent: BTreeSet<SocketAddr>,
 }
 
 impl Counted {
-    /// The number of different servers.
+    /// Returns the number of distinct servers. An unanswered address that belongs to a known server is not counted
+    /// twice.
     pub fn len(&self) -> usize {
         let known: BTreeSet<&SocketAddr> = self.ids.values().collect();
         self.ids.len() + self.silent.iter().filter(|addr| !known.contains(addr)).count()
     }
 
-    /// True if there is none.
+    /// Returns true if no server is counted.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Adds what another node counts.
+    /// Adds the servers in `other` to this set.
     pub(super) fn add(&mut self, other: &Self) {
         other.ids.iter().for_each(|(id, addr)| _ = self.ids.entry(*id).or_insert(*addr));
         self.silent.extend(&other.silent);
     }
 
-    /// Both sets together.
+    /// Returns the union of both sets.
     pub(super) fn with(&self, other: &Self) -> Self {
         let mut both = self.clone();
         both.add(other);
@@ -49,7 +50,7 @@ impl Counted {
     }
 }
 
-/// An array of two: pairs of id and address, and addresses.
+/// Encoded as a two-element array: a map from id to address, and a list of unanswered addresses.
 impl<C> Encode<C> for Counted {
     fn encode<W: minicbor::encode::Write>(
         &self,

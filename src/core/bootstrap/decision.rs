@@ -1,4 +1,5 @@
-//! The one decision that a server is given: a pure function of what is on disk, of who is alive, and of the server itself.
+//! Computes the decision for the local server, as a pure function of the saved record, the liveness of peers and the
+//! server's own report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,19 +26,19 @@ use crate::{
     signing::Signed,
 };
 
-/// The decision with all that follows from the same facts.
+/// The decision for the local server, with other results computed from the same inputs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Outcome {
     pub(super) decision: Decision,
-    /// The cluster that is meant here, if one is.
+    /// The cluster that this node has selected as its own, if any.
     pub(super) cluster: Option<Cluster>,
-    /// Things to see to beside a decision that can be carried out.
+    /// Warnings that need attention but do not prevent the server from acting on the decision.
     pub(super) remarks: Vec<Reason>,
-    /// The agent beside each server that holds data of that cluster.
+    /// The agent of each server that holds data of the selected cluster.
     pub(super) holders: BTreeMap<ServerId, NodeId>,
 }
 
-/// The facts of one decision.
+/// The inputs from which a decision is computed.
 pub(super) struct Facts<'a> {
     pub(super) saved: &'a FoundingRecord,
     pub(super) situation: &'a Situation,
@@ -45,7 +46,7 @@ pub(super) struct Facts<'a> {
 }
 
 impl Outcome {
-    /// The outcome of a `saved` record; `waiting` are the reasons while no cluster stands.
+    /// Computes the outcome from the `saved` record. `waiting` holds the reasons to report if no cluster is active.
     pub(super) fn decide(saved: &FoundingRecord, situation: &Situation, waiting: &[Reason]) -> Self {
         let facts = Facts { saved, situation, standing: &saved.standing() };
         let meant = facts.meant();
@@ -78,7 +79,8 @@ impl Group {
 }
 
 impl Facts<'_> {
-    /// The contradiction that leaves open which cluster is meant, or who this node is.
+    /// Returns a conflict if another agent uses this node's id, or if several clusters are active and none can be
+    /// selected.
     fn contradiction(&self, meant: Option<ClusterId>) -> Option<Conflict> {
         let duplicate = self.situation.sightings().duplicate;
         let clusters = &self.standing.clusters;
@@ -120,7 +122,8 @@ impl Facts<'_> {
         Reason::TwoClusters { ours, rival, behind_ours: behind(ours), behind_rival: behind(rival) }
     }
 
-    /// The reason to wait for the other founders of an operator's founding that this node has accepted.
+    /// Returns the reason to wait if this node has accepted an operator override that some of its other founders have
+    /// not accepted yet.
     fn pending(&self) -> Option<Reason> {
         let Self { saved, situation, .. } = self;
         let founding = saved.pending()?;
@@ -139,7 +142,7 @@ impl Facts<'_> {
         })
     }
 
-    /// The reasons to wait while no cluster is meant here.
+    /// Returns the reasons to wait while this node has not selected a cluster.
     fn reasons_without_cluster(&self, waiting: &[Reason]) -> Vec<Reason> {
         let clusters = &self.standing.clusters;
         match self.situation.pinned() {
@@ -151,14 +154,15 @@ impl Facts<'_> {
         }
     }
 
-    /// The reason for which this server waits though a cluster is meant here.
+    /// Returns a reason why the local server must wait even though a cluster is selected, such as foreign or outdated
+    /// data.
     fn obstacle(&self, cluster: &Cluster, group: &Group) -> Option<Reason> {
         let Self { saved, situation, standing } = self;
         let server = situation.server();
         let held = server.filter(|server| server.has_state);
         let other = held.and_then(|server| server.cluster_id).filter(|id| *id != cluster.id);
         let noted = saved.notes.as_ref().filter(|notes| notes.is_own() && notes.cluster_id != cluster.id);
-        // Ended by a word, or by an operator's founding that this node has accepted.
+        // A cluster is given up by an operator directive, or by an override that this node has accepted.
         let operator = cluster.founding.as_ref().and_then(Founding::operator);
         let given_up = |id: &ClusterId| {
             standing.spoken.ended.contains(id)
@@ -201,7 +205,8 @@ impl Facts<'_> {
         None
     }
 
-    /// The living agent that stands beside the data of the same server, and did so before this one.
+    /// Returns another live agent that already reports the same server id in this cluster. Returns `None` if this node
+    /// is itself a founder or a voter.
     fn other_holder(&self, cluster: &Cluster, server_id: &ServerId, group: &Group) -> Option<NodeId> {
         let me = self.saved.node_id();
         if group.me.founder || group.voters.iter().any(|voter| voter.id == Some(me)) {
@@ -217,7 +222,8 @@ impl Facts<'_> {
         self.saved.knowledge.reports.iter().find_map(holds)
     }
 
-    /// The decision where a cluster is meant: the table of what a server is told.
+    /// Chooses between `bootstrap`, `resume`, `join` and `wait` once a cluster is selected. This is the main decision
+    /// table.
     fn advise(&self, cluster: &Cluster) -> Decision {
         let group = self.group(cluster);
         if let Some(reason) = self.obstacle(cluster, &group) {
@@ -273,8 +279,9 @@ impl Facts<'_> {
         }
     }
 
-    /// The reason for which a server that is no voter is not started: it is on no list of members, as far as anybody has said. One
-    /// that is held back waits for that word.
+    /// Returns the reason why a non-voter must not start, if the leader's agent has not confirmed that it is a member.
+    /// With `is_held_back` the server waits for that confirmation; otherwise it waits only if it has data and is
+    /// reported as removed.
     fn not_admitted(&self, id: ClusterId, is_held_back: bool) -> Option<Reason> {
         let word = self.situation.admittance(id);
         let wait = word.and_then(|word| word.wait.as_ref());
@@ -288,7 +295,8 @@ impl Facts<'_> {
         }
     }
 
-    /// The reason for which a blank founder cannot initialise as it was founded: it announces other addresses now.
+    /// Returns the reason why a founder without data cannot initialise if its endpoints now differ from those in the
+    /// initial configuration.
     fn moved(&self, group: &Group) -> Option<Reason> {
         let me = self.situation.founder();
         let founded = group.founders.iter().find(|founder| founder.id == me.id)?;
@@ -298,7 +306,7 @@ impl Facts<'_> {
             .then(|| Reason::FounderMoved { endpoints: Listing(endpoints), founders: group.founder_ids() })
     }
 
-    /// Things to see to beside the decision.
+    /// Collects the warnings that accompany a `bootstrap`, `resume` or `join` decision.
     fn remarks(&self, decision: &Decision, cluster: Option<&Cluster>) -> Vec<Reason> {
         let Self { situation, standing, .. } = self;
         let mut remarks = Vec::new();
@@ -324,7 +332,7 @@ impl Facts<'_> {
         remarks
     }
 
-    /// The difference between the server's own list of voters and the one that counts here.
+    /// Returns a warning if the local server's own voter list differs from the list that the agents use.
     fn members_differ(&self, cluster: &Cluster) -> Option<Reason> {
         let list = self.situation.server_list().filter(|list| list.cluster_id == cluster.id)?;
         let listed = list.resolve(cluster, &self.situation.known_founders()).ok()?;
@@ -354,7 +362,7 @@ impl Facts<'_> {
         let mine = voters.iter().find(|voter| voter.is(saved.node_id(), &me.endpoints));
         let listed =
             word.and_then(|word| word.members.iter().find(|it| it.is(saved.node_id(), &me.endpoints)));
-        // One that was removed is never told its old number.
+        // A founder that was removed from the cluster is never given its old ordinal again.
         let founded = seat.filter(|_| mine.is_some() || !cluster.established);
         let founded = founded.and_then(|seat| founding?.ordinal(seat));
         Group {

@@ -1,4 +1,4 @@
-//! The words of operators on nodes that are gone, judged by what is known here.
+//! Validates the operator commands about departed nodes (`vouch --gone` and `forget`) against this node's view.
 
 use std::net::SocketAddr;
 
@@ -13,10 +13,10 @@ use super::{
 };
 use crate::node::NodeId;
 
-/// The word that this one is gone for good.
+/// Builds the directive that declares a node or address permanently gone.
 ///
 /// # Errors
-/// It is alive, or does not count.
+/// Fails if the node is alive, or if the node or address does not count towards the server limit.
 pub(super) fn vouched(gone: Gone, situation: &Situation) -> Result<Said, VouchRefused> {
     let counted = situation.counted();
     let is_meant = |(id, at): &(&NodeId, &SocketAddr)| gone == Gone::Id(**id) || gone == Gone::Addr(**at);
@@ -31,10 +31,10 @@ pub(super) fn vouched(gone: Gone, situation: &Situation) -> Result<Said, VouchRe
     Ok(gone.said())
 }
 
-/// The word that this node is forgotten.
+/// Builds the directive that forgets the node `id`.
 ///
 /// # Errors
-/// It is this node itself, alive, or unknown.
+/// Fails if `id` is this node, is alive or is unknown.
 pub(super) fn forgotten(
     id: NodeId,
     last: Option<LastLife>,

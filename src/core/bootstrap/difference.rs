@@ -1,32 +1,32 @@
-//! The difference between what is known here and what gossip says that another node knows.
+//! Compares replicated state digests from gossip to decide whether to push state to a peer, pull from it, or both.
 
 use std::collections::BTreeMap;
 
 use super::sightings::Sighting;
 use crate::node::NodeId;
 
-/// The messages that this node owes another one about what it knows.
+/// The anti-entropy action needed to synchronise the replicated state with one peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Difference {
-    /// None: both know the same.
+    /// No action: the digests are equal.
     None,
-    /// Its knowledge: the other one knows nothing.
+    /// Push: the peer's state is empty.
     Tell,
-    /// A question: this node knows nothing.
+    /// Pull: this node's state is empty.
     Ask,
-    /// Both: each may know what the other does not.
+    /// Push and pull: each node may have entries that the other lacks.
     Exchange,
 }
 
 impl Difference {
-    /// The living nodes that know something else than this one.
+    /// Returns the action needed for each live peer whose digest differs from `ours`.
     pub(super) fn of_all(ours: Option<u64>, nodes: &BTreeMap<NodeId, Sighting>) -> BTreeMap<NodeId, Self> {
         let alive = nodes.iter().filter(|(_, node)| node.is_alive());
         let compared = alive.map(|(id, node)| (*id, Self::between(ours, node.knowledge)));
         compared.filter(|(_, difference)| *difference != Self::None).collect()
     }
 
-    /// Compares the digest of what is known here with the one that gossip gives of another node.
+    /// Chooses the action by comparing this node's state digest with the one that a peer advertises.
     pub(super) fn between(ours: Option<u64>, theirs: Option<u64>) -> Self {
         match (ours, theirs) {
             (ours, theirs) if ours == theirs => Self::None,
@@ -36,12 +36,12 @@ impl Difference {
         }
     }
 
-    /// True if the other node is to be told.
+    /// Returns true if this node should push its state to the peer.
     pub(super) fn is_to_tell(self) -> bool {
         matches!(self, Self::Tell | Self::Exchange)
     }
 
-    /// True if the other node is to be asked.
+    /// Returns true if this node should request the peer's state.
     pub(super) fn is_to_ask(self) -> bool {
         matches!(self, Self::Ask | Self::Exchange)
     }

@@ -1,8 +1,8 @@
-//! Digests that are cut to the length of a name.
+//! Truncates SHA-256 digests for use as identifiers.
 
 use sha2::{Digest as _, Sha256};
 
-/// The first bytes of a hash.
+/// Returns the first `N` bytes of the digest.
 pub(super) fn first<const N: usize>(hash: Sha256) -> [u8; N] {
     std::array::from_fn({
         let whole = hash.finalize();

@@ -1,21 +1,22 @@
-//! Doubt about a node's own record: another one with the same key may have given votes that this one does not know.
+//! Lists the reasons to distrust a node's own record: another record with the same key may hold Paxos votes that this
+//! one lacks.
 
 use serde::{Deserialize, Serialize};
 
 use super::reason::Reason;
 
-/// The reason for which a node votes no more; of two the graver counts.
+/// The reason why a node has stopped voting. Variants are ordered by severity, and the more severe one is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Doubt {
-    /// Others remember a later start of this node than its record does.
+    /// The record was rolled back: peers remember a later start of this node than the record shows.
     RolledBack,
     /// Another process runs, or ran, with a copy of the record.
     Copied,
 }
 
 impl Doubt {
-    /// The reason as users read it.
+    /// Returns the corresponding reason to show to users.
     pub(super) fn reason(self) -> Reason {
         match self {
             Self::RolledBack => Reason::RecordRolledBack,

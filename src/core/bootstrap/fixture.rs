@@ -1,4 +1,4 @@
-//! Servers for tests: number 0 is `a`, and so on.
+//! Provides test fixtures for numbered servers: server 0 is named `a`, server 1 `b`, and so on.
 
 use std::collections::BTreeSet;
 
@@ -18,22 +18,22 @@ use crate::{
     signing::{self, NodeKey, Signed, Statement},
 };
 
-/// The key of a server; the id of a higher number is greater.
+/// Returns a test server's key. A higher server number gives a greater node id.
 pub(super) fn key(server: usize) -> NodeKey {
     signing::fixture::key(u8::try_from(server).unwrap())
 }
 
-/// The id of a server.
+/// Returns a test server's node id.
 pub(super) fn id(server: usize) -> NodeId {
     key(server).id()
 }
 
-/// A statement of a server.
+/// Signs a statement with a test server's key.
 pub(super) fn signed<T: Statement>(server: usize, statement: T) -> Signed<T> {
     Signed::new(&key(server), &name(), statement)
 }
 
-/// The acceptance of a founding by a server.
+/// Returns a test server's signed acceptance of an initial configuration.
 pub(super) fn acceptance(
     server: usize,
     ballot: Ballot,
@@ -43,7 +43,7 @@ pub(super) fn acceptance(
     Acceptance::sign(&key(server), &name(), ballot, terms, founding)
 }
 
-/// The proof of a founding by its founders, or of an operator's by the node at which he named them.
+/// Builds a certificate for an initial configuration, signed by its founders and by the node that proposed it.
 pub(super) fn proven(founding: &Founding) -> Certificate {
     let ids: BTreeSet<NodeId> = founding.ids().chain([founding.ballot().node]).collect();
     let terms = match founding.operator() {
@@ -55,17 +55,17 @@ pub(super) fn proven(founding: &Founding) -> Certificate {
     Certificate::new(founding.clone(), accepted).unwrap()
 }
 
-/// The clusters that stand by this knowledge, where no stranger reports.
+/// Returns the active clusters in this replicated state, as server 0 sees them with a gossip key.
 pub(super) fn standing(knowledge: &Knowledge) -> Standing<'_> {
     Standing::of(Reading { knowledge, me: id(0), words: Words::Everywhere }, None)
 }
 
-/// The cluster that all servers want to found.
+/// Returns the cluster name that all test servers use.
 pub(super) fn name() -> ClusterName {
     "test".parse().unwrap()
 }
 
-/// A server's entry in a founding.
+/// Returns a test server's entry for an initial configuration.
 pub(super) fn founder(server: usize) -> Founder {
     let name = char::from_digit(u32::try_from(server).unwrap() + 10, 36);
     Founder {
@@ -76,7 +76,7 @@ pub(super) fn founder(server: usize) -> Founder {
     }
 }
 
-/// The configuration of a server that expects three.
+/// Returns the configuration of a test server with `--bootstrap-expect 3`.
 pub(super) fn config(server: usize) -> Config {
     let entry = founder(server);
     Config {
@@ -95,7 +95,7 @@ pub(super) fn config(server: usize) -> Config {
     }
 }
 
-/// The set of the first `servers` servers, as each of them counts it.
+/// Returns the first `servers` test servers as a set of Paxos participants.
 pub(super) fn counted(servers: usize) -> Counted {
     Counted {
         ids: (0..servers).map(|server| (id(server), founder(server).addr)).collect(),

@@ -1,4 +1,5 @@
-//! Forgetting: an operator's word that a failed or left node is gone from every view, until it shows that it lives.
+//! Defines the `forget` directive, a tombstone that hides a failed or departed node from every view until it proves
+//! that it is alive.
 
 use std::net::SocketAddr;
 
@@ -8,60 +9,60 @@ use serde::{Deserialize, Serialize};
 use super::cbor;
 use crate::node::{Epoch, NodeId};
 
-/// A node that an operator has forgotten, in the life that it led last. A later life of it is news; so is a report of another number
-/// than the one that was known then.
+/// A tombstone for a node that an operator has forgotten. A later generation of the node, or a report with a different
+/// sequence number, shows that the node is back.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct Forgotten {
-    /// The node.
+    /// Id of the forgotten node.
     #[cbor(n(0), with = "cbor::node_id")]
     pub id: NodeId,
-    /// Its last life; `None` if it was no member, and only others' words spoke of it.
+    /// The node's last generation; `None` if it was not a gossip member and was known only from the replicated state.
     #[n(1)]
     pub last: Option<LastLife>,
-    /// Number of its last report; 0 if it made none.
+    /// Sequence number of the node's last report; 0 if it made none.
     #[n(2)]
     pub report: u64,
-    /// Set if it counted: it may have given a vote.
+    /// True if the node counted towards the server limit, meaning that it may have cast a Paxos vote.
     #[n(3)]
     pub counts: bool,
 }
 
-/// The last life of a node that is known.
+/// The last known generation and address of a node.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct LastLife {
-    /// Number of its start.
+    /// The node's epoch, which increases with each start of its agent.
     #[cbor(n(0), with = "cbor::epoch")]
     pub epoch: Epoch,
-    /// Number of times that it had renewed itself in that start.
+    /// Number of times in that epoch that the node started a new generation after being declared failed.
     #[n(1)]
     pub bump: u16,
-    /// Address at which it gossiped.
+    /// The node's gossip address.
     #[cbor(n(2), with = "cbor::text")]
     pub addr: SocketAddr,
 }
 
-/// A node that is not forgotten.
+/// The reason why a `forget` command was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ForgetRefused {
-    /// It lives.
+    /// The node is alive.
     #[error(
         "{0} is alive: stop its agent first, with `chronik-agent leave` beside it, and then say it again"
     )]
     Alive(String),
-    /// It is this very agent.
+    /// The node is this agent.
     #[error(
         "{0} is this agent, which lives: to take it out, type `chronik-agent leave`, and forget it on another one"
     )]
     Myself(NodeId),
-    /// Nothing is known of it.
+    /// The node is unknown.
     #[error("no node {0} is known here: `chronik-agent members` lists those that are")]
     Unknown(NodeId),
 }

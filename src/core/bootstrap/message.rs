@@ -1,7 +1,7 @@
-//! The messages of the founding between agents.
+//! Defines the bootstrap protocol's messages between agents.
 //!
-//! Every struct is a map of numbered fields, so that versions can be mixed: an unknown field is skipped, an unknown
-//! kind of message is an error and dropped by the caller.
+//! Every struct is encoded as a map with numbered fields, so that different versions can interoperate. Unknown fields
+//! are skipped. An unknown message type is a decoding error, and the caller drops the message.
 
 use minicbor::{Decode, Encode};
 
@@ -19,14 +19,14 @@ use crate::{
     signing::Signed,
 };
 
-/// One message; its sender is known from the authenticated envelope.
+/// A bootstrap protocol message. The sender is identified by the authenticated envelope.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(map)]
 pub struct Message {
-    /// The cluster that the sender wants to found or knows.
+    /// Name of the cluster that the sender is configured for.
     #[cbor(n(0), with = "cbor::text")]
     pub cluster_name: ClusterName,
-    /// Its content.
+    /// The message type and payload.
     #[n(1)]
     pub body: Body,
 }
@@ -43,101 +43,103 @@ pub struct Outgoing {
 /// The content of a message.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum Body {
-    /// Asks for a promise to keep to a ballot.
+    /// Paxos phase 1 request: asks for a promise to reject lower ballots.
     #[n(0)]
     Prepare(#[n(0)] Prepare),
-    /// Promises, and tells what was accepted before.
+    /// Paxos phase 1 response: gives the promise and reports any previously accepted configuration.
     #[n(1)]
     Promise(#[n(0)] Box<Promise>),
-    /// Asks to accept a founding in a ballot.
+    /// Paxos phase 2 request: asks the receiver to accept an initial configuration.
     #[n(2)]
     Accept(#[n(0)] Box<Accept>),
-    /// Has accepted, signed.
+    /// Paxos phase 2 response: the acceptor's signed acceptance.
     #[n(13)]
     Accepted(#[n(0)] Box<Signed<Acceptance>>),
     /// Refuses a `Prepare` or an `Accept`.
     #[n(4)]
     Nack(#[n(0)] Nack),
-    /// Tells what the sender knows of clusters. Anybody can say so in its name: the receiver asks it.
+    /// An unsolicited push of the sender's replicated state. The sender could be spoofed, so the receiver follows up
+    /// with `Ask` instead of merging it.
     #[n(7)]
     Known(#[n(0)] Box<Knowledge>),
-    /// Asks whether the server of a founder of this cluster is blank at this moment, and waits.
+    /// Asks a founder whether its server currently has no data and is waiting to start.
     #[n(8)]
     Look(#[n(0)] Looked),
-    /// The server is blank at this moment, and waits.
+    /// Response to `Look`: the server has no data and is waiting to start.
     #[n(9)]
     Blank(#[n(0)] Looked),
-    /// The server is not blank, or nobody knows.
+    /// Response to `Look`: the server has data, is not waiting, or is in an unknown state.
     #[n(10)]
     NotBlank(#[n(0)] Looked),
-    /// Asks for what the receiver knows, with a number that only it learns.
+    /// Requests the receiver's replicated state. The response must echo the random number, which only the receiver
+    /// learns.
     #[n(11)]
     Ask(#[n(0)] u64),
-    /// Answers with what the sender knows.
+    /// Response to `Ask`, with the sender's replicated state.
     #[n(12)]
     Answer(#[n(0)] Box<Answer>),
 }
 
 impl Body {
-    /// The message that tells all of this.
+    /// Builds a message that pushes the whole replicated state.
     pub(super) fn known(knowledge: &Knowledge) -> Self {
         Self::Known(Box::new(knowledge.clone()))
     }
 }
 
-/// The answer to a question for what a node knows.
+/// The response to a request for a node's replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(map)]
 pub struct Answer {
-    /// Number of the question.
+    /// The random number from the request.
     #[n(0)]
     pub number: u64,
-    /// Knowledge of the sender.
+    /// The sender's replicated state.
     #[n(1)]
     pub knowledge: Knowledge,
 }
 
-/// One question of a founder that looks at the others.
+/// The payload of requests and responses in the check that no founder's server has data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(map)]
 pub struct Looked {
     /// The cluster.
     #[n(0)]
     pub cluster_id: ClusterId,
-    /// Number of the question, for its sender.
+    /// The number that matches a response to its request, chosen by the requester.
     #[n(1)]
     pub number: u64,
-    /// Set if the sender looks and is about to see all blank: meanwhile no other one is started.
+    /// True if the sender's own check may be about to succeed. The receiver must not start its server meanwhile.
     #[n(2)]
     pub holds: bool,
 }
 
-/// The first phase of a ballot.
+/// The request of Paxos phase 1.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(map)]
 pub struct Prepare {
     /// The ballot.
     #[n(0)]
     pub ballot: Ballot,
-    /// The proposer's terms.
+    /// The proposer's `--bootstrap-expect` or `--founders` setting.
     #[n(1)]
     pub terms: Terms,
-    /// The servers that the proposer counts.
+    /// The servers that the proposer counts as possible participants.
     #[n(2)]
     pub counted: Counted,
 }
 
-/// The answer to a [`Prepare`].
+/// The positive response to a [`Prepare`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(map)]
 pub struct Promise {
     /// The ballot that is promised.
     #[n(0)]
     pub ballot: Ballot,
-    /// The founding that the sender accepted last, and its ballot.
+    /// The configuration that the sender last accepted, and its ballot.
     #[n(1)]
     pub accepted: Option<AcceptedBefore>,
-    /// The sender's entry in a founding.
+    /// The sender's entry for an initial configuration.
     #[n(2)]
     pub founder: Founder,
     /// Zone of the sender, such as a data centre; founders are spread over zones.
@@ -145,32 +147,32 @@ pub struct Promise {
     pub zone: Option<String>,
 }
 
-/// A founding that was accepted in an earlier ballot.
+/// An initial configuration that was accepted in an earlier ballot.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(map)]
 pub struct AcceptedBefore {
     /// The ballot it was accepted in.
     #[n(0)]
     pub ballot: Ballot,
-    /// The founding.
+    /// The accepted configuration.
     #[n(1)]
     pub founding: Founding,
 }
 
-/// The second phase of a ballot.
+/// The request of Paxos phase 2.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(map)]
 pub struct Accept {
     /// The ballot.
     #[n(0)]
     pub ballot: Ballot,
-    /// The proposer's terms.
+    /// The proposer's `--bootstrap-expect` or `--founders` setting.
     #[n(1)]
     pub terms: Terms,
-    /// The founding, the only one of this ballot.
+    /// The proposed initial configuration. A ballot never proposes more than one.
     #[n(2)]
     pub founding: Founding,
-    /// The servers that the proposer counts.
+    /// The servers that the proposer counts as possible participants.
     #[n(3)]
     pub counted: Counted,
 }
@@ -188,7 +190,7 @@ pub struct Nack {
     /// The reason.
     #[n(2)]
     pub refusal: Refusal,
-    /// The servers that the sender counts, if that is the reason.
+    /// The servers that the sender counts, if it refused because of the server count.
     #[n(3)]
     pub counted: Option<Counted>,
 }
@@ -200,31 +202,32 @@ pub enum Refusal {
     /// A higher ballot was promised.
     #[n(0)]
     Promised,
-    /// The sender has other terms, or accepted a founding on other terms.
+    /// The sender has different bootstrap settings, or accepted a configuration under different settings.
     #[n(1)]
     OtherTerms,
-    /// The sender does not take part: no expect, an observer, joining only, or not among the named founders.
+    /// The sender does not take part, for example because it has no `--bootstrap-expect`, is an observer, is join-only
+    /// or is not in `--founders`.
     #[n(2)]
     NotTakingPart,
-    /// The sender knows too many servers for the terms.
+    /// The number of known servers exceeds the limit of 2N - 1 for `--bootstrap-expect` N.
     #[n(3)]
     TooManyServers,
     /// The sender's server holds data.
     #[n(4)]
     ServerHoldsData,
-    /// The founding lists the sender otherwise than it is.
+    /// The sender's entry in the proposed configuration does not match its current name or addresses.
     #[n(5)]
     NotMyEntry,
-    /// The founding does not match its id, or does not fit the terms.
+    /// The proposed configuration does not match its id or the bootstrap settings.
     #[n(6)]
     NotGenuine,
-    /// The sender cannot write its record, or its id is used twice.
+    /// The sender cannot write or trust its record, or another agent uses its id.
     #[n(7)]
     Fault,
-    /// The proposer does not count the sender.
+    /// The proposer has not counted the sender, or a server that the sender counts.
     #[n(8)]
     NotCounted,
-    /// The round is far beyond all that the sender has promised.
+    /// The ballot's round is implausibly far above the sender's last promise.
     #[n(9)]
     TooFar,
 }

@@ -1,5 +1,6 @@
-//! A founding by an operator: nothing until each of its founders has accepted it, each after a look into its own server. What a
-//! founder says of it is part of its report.
+//! Tracks operator overrides: initial configurations chosen by an operator instead of by Paxos. An override takes
+//! effect only after each of its founders has checked its local server and accepted it. Founders publish their replies
+//! in their reports.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +13,12 @@ use super::{
 };
 use crate::node::NodeId;
 
-/// An operator's founding as readers see it.
+/// An operator override and its progress, as shown in the status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Offer {
-    /// The founding.
+    /// The initial configuration that the operator proposed.
     pub founding: Founding,
-    /// The founders that have not accepted it, each with what it said.
+    /// The founders that have not accepted the override, each with its reply, if any.
     pub missing: BTreeMap<NodeId, Option<Consent>>,
 }
 
@@ -25,17 +26,18 @@ fn consent<'a>(knowledge: &'a Knowledge, founding: &Founding, id: NodeId) -> Opt
     knowledge.reports.get(&id).and_then(|report| report.consents.get(&founding.id()))
 }
 
-/// True if this founder has accepted an operator's founding.
+/// Returns true if the founder `id` has accepted this operator override.
 pub(super) fn has_accepted(knowledge: &Knowledge, founding: &Founding, id: NodeId) -> bool {
     consent(knowledge, founding, id) == Some(&Consent::Accepted)
 }
 
-/// True if a founding takes effect at all: servers agreed on it, or each of its founders has accepted it.
+/// Returns true if an initial configuration can take effect: it was chosen by Paxos, or it is an override that all its
+/// founders have accepted.
 pub(super) fn is_complete(knowledge: &Knowledge, founding: &Founding) -> bool {
     founding.operator().is_none() || founding.ids().all(|id| has_accepted(knowledge, founding, id))
 }
 
-/// The operators' foundings that are known, complete or not.
+/// Returns all known operator overrides, whether or not their founders have accepted them.
 pub(super) fn offers(knowledge: &Knowledge) -> impl Iterator<Item = Offer> {
     let all = knowledge.foundings.values().filter(|founding| founding.operator().is_some());
     all.map(|founding| {
@@ -45,8 +47,9 @@ pub(super) fn offers(knowledge: &Knowledge) -> impl Iterator<Item = Offer> {
     })
 }
 
-/// The operators' foundings that this node has accepted and that none names which it has accepted, too, or which is complete: the
-/// last of each chain, unless an operator has given it up.
+/// Returns the overrides that this node has accepted and that are still current. An override is not current if an
+/// operator has given it up, or if it is replaced by another override that this node, or all of that override's
+/// founders, accepted.
 pub(super) fn accepted<'a>(knowledge: &'a Knowledge, me: NodeId, spoken: &Spoken) -> Vec<&'a Founding> {
     let is_ended = |founding: &Founding| {
         spoken.ended.contains(&founding.id()) && !spoken.disputed.contains(&founding.id())
@@ -65,7 +68,7 @@ pub(super) fn accepted<'a>(knowledge: &'a Knowledge, me: NodeId, spoken: &Spoken
     operators().filter(|founding| has_accepted(knowledge, founding, me) && !is_named(founding)).collect()
 }
 
-/// The operator's founding that this node has accepted and that others have not.
+/// Returns an override that this node has accepted but that is still waiting for other founders.
 pub(super) fn pending<'a>(knowledge: &'a Knowledge, me: NodeId, spoken: &Spoken) -> Option<&'a Founding> {
     accepted(knowledge, me, spoken).into_iter().find(|founding| !is_complete(knowledge, founding))
 }

@@ -1,6 +1,8 @@
-//! The opening of a message. A signature costs more to verify than all else in a message, and anybody can fill one with thousands: of
-//! what another node says that it knows, only that is verified which would be news here, and no more at once than a turn bears. The
-//! rest is asked for again.
+//! Decodes messages while limiting the cost of signature verification.
+//!
+//! Verifying signatures is the most expensive part of handling a message, and an attacker can put thousands in one.
+//! Only the entries of a peer's replicated state that are new to this node are verified, up to a limit per message. The
+//! remainder is requested again later.
 
 use minicbor::{Decode, Decoder, decode::Error};
 
@@ -20,12 +22,13 @@ use crate::{
     signing::{self, Signed, Statement},
 };
 
-/// Statements that are verified of what a node says unasked: one that is news is enough to ask it.
+/// Maximum number of signed entries to verify in an unsolicited state push. One new entry is enough to trigger a
+/// request to the sender.
 const UNASKED: usize = 4;
-/// Statements that are verified of an answer.
+/// Maximum number of signed entries to verify in the response to a state request.
 const ASKED: usize = 128;
 
-/// A part of a message as bytes, of which nothing is read yet.
+/// A CBOR item that has not been decoded yet.
 struct Raw<'b>(&'b [u8]);
 
 impl<'b, C> Decode<'b, C> for Raw<'b> {
@@ -36,7 +39,7 @@ impl<'b, C> Decode<'b, C> for Raw<'b> {
     }
 }
 
-/// A [`Message`] with its body as bytes.
+/// A [`Message`] whose body has not been decoded yet.
 #[derive(Decode)]
 #[cbor(map)]
 struct Outside<'b> {
@@ -46,7 +49,7 @@ struct Outside<'b> {
     body: Raw<'b>,
 }
 
-/// Those kinds of a [`Body`] that tell knowledge.
+/// The variants of [`Body`] that carry replicated state, with that state not yet decoded.
 #[derive(Decode)]
 enum Telling<'b> {
     #[n(7)]
@@ -55,7 +58,7 @@ enum Telling<'b> {
     Answer(#[b(0)] Told<'b>),
 }
 
-/// An [`Answer`] with its knowledge as bytes.
+/// An [`Answer`] whose replicated state has not been decoded yet.
 #[derive(Decode)]
 #[cbor(map)]
 struct Told<'b> {
@@ -65,7 +68,7 @@ struct Told<'b> {
     knowledge: Raw<'b>,
 }
 
-/// A [`Certificate`] with its acceptances as bytes.
+/// A [`Certificate`] whose signed acceptances have not been decoded or verified yet.
 #[derive(Decode)]
 #[cbor(map)]
 struct Proof<'b> {
@@ -76,11 +79,12 @@ struct Proof<'b> {
 }
 
 impl Message {
-    /// Reads a message. `record` is what is known here, `can_ask` is set if the sender could be asked, and `is_awaited` tells whether it
-    /// was, under this number.
+    /// Decodes a message, keeping only the replicated state that is missing from `record`. An unsolicited push is read
+    /// only if `can_ask` says that the sender can be sent a request. A response is read only if `is_awaited` recognises
+    /// its request number.
     ///
     /// # Errors
-    /// It is no message.
+    /// Fails if the bytes are not a valid message.
     pub(crate) fn open(
         bytes: &[u8],
         record: &FoundingRecord,
@@ -101,7 +105,7 @@ impl Message {
     }
 }
 
-/// The statements that are news here, verified, `most` at once.
+/// Verifies and returns up to `most` entries of a peer's replicated state that are new to this node.
 fn news(told: &Raw<'_>, record: &FoundingRecord, most: usize) -> Result<Knowledge, Error> {
     let known = &record.knowledge;
     let (mut news, mut left) = (Knowledge::default(), most);
@@ -129,7 +133,7 @@ fn news(told: &Raw<'_>, record: &FoundingRecord, most: usize) -> Result<Knowledg
                     |from, report: &Report| known.wants_report(from, report.number) || is_lost(from, report);
                 let mut reports = statements(list, &mut left, wanted)?;
                 if left == 0 && reserved > 0 {
-                    // The rollback guard relies on an answer including this node's own report.
+                    // The rollback guard relies on a response including this node's own report.
                     reports.extend(statements(list, &mut reserved, is_lost)?);
                 }
                 news.reports = reports.into_iter().map(|report| (report.signer(), report)).collect();
@@ -149,7 +153,8 @@ fn news(told: &Raw<'_>, record: &FoundingRecord, most: usize) -> Result<Knowledg
     Ok(news)
 }
 
-/// Those statements of a list that are `wanted` by what they claim, verified, as long as any are `left` to verify.
+/// Verifies and returns the signed statements in `list` whose unverified content passes `wanted`. Each one uses up one
+/// unit of the budget `left`; the rest are skipped.
 fn statements<T: Statement>(
     list: &[u8],
     left: &mut usize,
@@ -189,7 +194,7 @@ mod tests {
         Founding::new(&name(), Ballot { round, node: id(1) }, vec![founder(1)], None)
     }
 
-    /// One of each kind, and a second report.
+    /// Returns replicated state with one entry of each kind, plus a second report.
     fn some() -> Knowledge {
         let founding = founding(1);
         let by = Speaker::default();
@@ -237,7 +242,7 @@ mod tests {
         assert_eq!(opened(answer(5, some()), &record, true), Knowledge { words: [].into(), ..some() });
     }
 
-    /// Any other message is read as it is, and bytes that are none are refused.
+    /// A message without replicated state is decoded unchanged, and malformed bytes are rejected.
     #[test]
     fn a_question_is_read_as_it_was_written() {
         let message = Message { cluster_name: name(), body: Body::Ask(7) };
@@ -273,7 +278,7 @@ mod tests {
         assert_eq!(opened(Body::known(&many), &record, true).foundings.len(), UNASKED);
     }
 
-    /// The order of its fields, which anybody may choose, has nothing else verified.
+    /// An attacker cannot force signature verification by reordering the fields of an unsolicited response.
     #[test]
     fn an_answer_is_weighed_however_it_is_written() {
         let mut bytes = Vec::new();

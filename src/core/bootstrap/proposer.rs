@@ -1,4 +1,5 @@
-//! The proposer: the start of a ballot, its questions, and its way to a founding, strict or relaxed.
+//! Implements the Paxos proposer: starts a ballot, sends its requests and drives it until an initial configuration is
+//! chosen. A ballot first needs every founder (strict), and falls back to any quorum (relaxed) after a timeout.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +22,7 @@ use super::{
 };
 use crate::node::NodeId;
 
-/// The parts that a ballot needs, at one moment.
+/// The state that the proposer borrows to advance a ballot during one input.
 pub(super) struct Proposer<'a> {
     pub(super) situation: &'a Situation,
     pub(super) agreement: &'a mut Agreement,
@@ -31,7 +32,7 @@ pub(super) struct Proposer<'a> {
 }
 
 impl Proposer<'_> {
-    /// Starts or drives a ballot; returns the reasons for which there is no founding yet.
+    /// Starts or advances a ballot. Returns the reasons why no initial configuration has been chosen yet.
     pub(super) fn drive(mut self, readiness: Readiness) -> Vec<Reason> {
         let mut reasons = readiness.reasons;
         self.note_absent();
@@ -70,7 +71,7 @@ impl Proposer<'_> {
         reasons
     }
 
-    /// Notes that a founder which this server accepted, and which is not heard from, is silent from now on.
+    /// Starts the timeout for each founder in the accepted configuration that is not in direct contact.
     fn note_absent(&mut self) {
         let listed =
             self.agreement.record().accepted_now().into_iter().flat_map(|accepted| accepted.founding.ids());
@@ -88,7 +89,7 @@ impl Proposer<'_> {
         }
     }
 
-    /// Takes a ballot as far as the answers allow.
+    /// Advances the current ballot as far as the responses received so far allow.
     fn advance(&mut self) {
         self.try_propose();
         if self.is_patience_over() {
@@ -103,7 +104,7 @@ impl Proposer<'_> {
         self.ask_again();
     }
 
-    /// Fixes the founding once every server that was asked has answered, or has had time for it.
+    /// Enters phase 2 once a quorum has promised and the other servers have either responded or timed out.
     fn try_propose(&mut self) {
         let (Some(terms), Some(campaign)) = (&self.situation.config().terms, self.agreement.campaign())
         else {
@@ -125,7 +126,7 @@ impl Proposer<'_> {
         }
     }
 
-    /// True if a founder that the ballot needs has been silent for the patience.
+    /// Returns true if a founder that the strict ballot needs has been unresponsive for the `patience` timeout.
     fn is_patience_over(&mut self) -> bool {
         let (Some(campaign), Some(terms)) = (self.agreement.campaign(), &self.situation.config().terms)
         else {
@@ -141,7 +142,7 @@ impl Proposer<'_> {
         first.is_some_and(|first| first <= self.now)
     }
 
-    /// Asks the servers that have not answered, at the interval of `retry`.
+    /// Sends the current request to the servers that have not responded, at most once per `retry` interval.
     fn ask_again(&mut self) {
         let (Some(campaign), Some(terms)) = (self.agreement.campaign(), &self.situation.config().terms)
         else {
@@ -156,7 +157,7 @@ impl Proposer<'_> {
         }
     }
 
-    /// The servers that the ballot asks now and that have not answered.
+    /// Returns the servers whose response to the current phase is outstanding.
     fn unanswered(&self, campaign: &Campaign) -> BTreeSet<NodeId> {
         let alive = self.situation.alive_servers().map(|node| node.founder.id);
         let terms = self.situation.config().terms.as_ref();
@@ -164,8 +165,9 @@ impl Proposer<'_> {
     }
 }
 
-/// Composes a new founding. Of a count: servers that promised, across their zones, the oldest first. Of a named list:
-/// all of it, and a server that has not promised (which only a relaxed ballot allows) as gossip knows it.
+/// Chooses the founders for a new configuration. With `--bootstrap-expect`, picks from the servers that promised,
+/// spread across zones and oldest first. With `--founders`, takes every named server, using gossip data for any that
+/// has not promised (which only a relaxed ballot allows).
 fn choose(terms: &Terms, promises: &Promises, known: &BTreeMap<NodeId, Sighting>) -> Option<Vec<Founder>> {
     match terms {
         Terms::Named(named) => named
@@ -180,7 +182,7 @@ fn choose(terms: &Terms, promises: &Promises, known: &BTreeMap<NodeId, Sighting>
     }
 }
 
-/// Takes one server of each zone in turn.
+/// Picks `count` of the servers that promised, round-robin across their zones.
 fn pick_across_zones(promises: &Promises, count: usize) -> Vec<Founder> {
     let mut taken: BTreeMap<Option<&str>, usize> = BTreeMap::new();
     let mut rounds: Vec<(usize, &Founder)> = promises

@@ -1,5 +1,5 @@
-//! The knowledge of a node as it is read there: whose word on a cluster counts. Nothing here is kept, so that whatever is taken back is
-//! gone.
+//! Decides whose reports about a cluster are authoritative, and derives the voter list from them. Nothing is cached, so
+//! a retracted report stops having any effect immediately.
 
 use std::{borrow::Cow, collections::BTreeSet};
 
@@ -13,34 +13,34 @@ use super::{
 };
 use crate::{node::NodeId, signing::Signed};
 
-/// Tells which nodes are alive.
+/// A predicate that returns true if a node is alive.
 pub(super) type IsAlive<'a> = &'a dyn Fn(NodeId) -> bool;
 
-/// The knowledge of one node, read by that node.
+/// The replicated state as interpreted by one node.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Reading<'a> {
     pub(super) knowledge: &'a Knowledge,
-    /// The node that reads.
+    /// This node's id.
     pub(super) me: NodeId,
-    /// Strangers are among those who report where words count `Here` alone.
+    /// The trust mode. `Here` means that there is no gossip key, so reports may come from untrusted peers.
     pub(super) words: Words,
 }
 
-/// A report that counts, with its reporter.
+/// An authoritative report about a cluster, with its reporter and sequence number.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Counting<'a> {
     pub(super) heard: Heard,
     pub(super) group: &'a GroupReport,
 }
 
-/// The voters of a cluster, as far as its servers agree on them.
+/// The result of comparing the voter lists that a cluster's servers have reported.
 #[derive(Debug)]
 pub(super) struct Voting<'a> {
-    /// The list that counts.
+    /// The voter list in effect, if one has been reported.
     pub(super) list: Option<Counting<'a>>,
-    /// Another list of the same version.
+    /// A conflicting voter list with the same version, if any.
     pub(super) differs: Option<Counting<'a>>,
-    /// Set once a server has reported that the group exists.
+    /// True once a server has reported that the cluster is running.
     pub(super) established: bool,
 }
 
@@ -57,12 +57,14 @@ impl<'a> Reading<'a> {
         }
     }
 
-    /// The nodes that have a say in a cluster; `None` if everybody has. Those of a founded one are its founders, whoever stands on a
-    /// list of theirs, and the agent that stands now beside the data of one of them. Nobody reports himself in.
+    /// Returns the nodes whose reports about a cluster are authoritative, or `None` if all are. For a cluster that the
+    /// agents bootstrapped, these are the founders, the voters that they list (transitively), and any agent that has
+    /// taken over the data of one of those servers. A node cannot gain authority through its own report.
     ///
-    /// Agents beside such data have none where strangers report, as long as any of the others lives. There the first in a cluster that
-    /// no agent founded is this node, once its server has listed the voters. A migrated cluster is treated likewise, because all
-    /// its founders may have been replaced before they had keys.
+    /// Without a gossip key, an agent that has taken over data gains authority only once none of the others is alive.
+    /// Also without a key, authority in an adopted cluster starts from this node, once its server has listed the
+    /// voters. A migrated cluster is treated likewise, because all its founders may have been replaced before they had
+    /// keys.
     pub(super) fn with_a_say(
         self,
         id: ClusterId,
@@ -99,7 +101,7 @@ impl<'a> Reading<'a> {
         Some(if are_gone { spread(named, true) } else { named })
     }
 
-    /// The reports of these nodes; of all for `None`.
+    /// Returns the reports of the nodes in `named`, or of all nodes if it is `None`.
     fn reports_by(
         self,
         named: Option<BTreeSet<NodeId>>,
@@ -108,7 +110,7 @@ impl<'a> Reading<'a> {
         self.knowledge.reports.iter().filter(move |(reporter, _)| is_named(reporter))
     }
 
-    /// The reports about one cluster by those who have a say in it.
+    /// Returns the reports about a cluster from the nodes that have authority in it.
     pub(super) fn named(
         self,
         id: ClusterId,
@@ -123,8 +125,8 @@ impl<'a> Reading<'a> {
         of_it.collect()
     }
 
-    /// The reports about one cluster that count: a reporter that has retired or is forgotten says no more, and nor does one that has
-    /// not seen an operator's last word on the voters.
+    /// Returns the authoritative reports about a cluster that are still valid. Excludes those from retired or forgotten
+    /// nodes, and those that predate the latest voter list set by an operator.
     fn counting(
         self,
         id: ClusterId,
@@ -138,7 +140,8 @@ impl<'a> Reading<'a> {
         reports
     }
 
-    /// The other nodes beside the data of the same server of this cluster, or with the same former id.
+    /// Returns the other nodes that report the same server's data in this cluster as `node`, or that claim the same
+    /// former id.
     fn same_server(self, node: NodeId, cluster_id: ClusterId) -> impl Iterator<Item = NodeId> {
         let reports = &self.knowledge.reports;
         let holding =
@@ -153,7 +156,8 @@ impl<'a> Reading<'a> {
         others.map(|(other, _)| *other)
     }
 
-    /// The voters of a cluster: of the reports that stand, the list of the highest version that is not refuted.
+    /// Determines a cluster's voters: the list with the highest version among the valid reports, skipping refuted
+    /// lists.
     pub(super) fn voting(
         self,
         id: ClusterId,
@@ -179,13 +183,15 @@ impl<'a> Reading<'a> {
         Voting { list, differs, established }
     }
 
-    /// The node that has the seat of `voter` now: another one beside the data of the same server, once the first is gone.
+    /// Returns the agent that currently represents `voter`. That is `voter` itself, unless it is dead and a live agent
+    /// reports the same server's data.
     pub(super) fn seat(self, voter: NodeId, cluster_id: ClusterId, is_alive: IsAlive<'_>) -> NodeId {
         let heir = self.same_server(voter, cluster_id).find(|other| is_alive(*other));
         heir.filter(|_| !is_alive(voter)).unwrap_or(voter)
     }
 
-    /// The last words of all whose numbers count for this cluster, also of those that are gone. No stranger uses up a number space.
+    /// Returns the reports from which this cluster's counters and ordinals are taken, including those of retired and
+    /// forgotten nodes. Untrusted peers are excluded so that they cannot exhaust a counter's range.
     fn counted(self, id: ClusterId) -> impl Iterator<Item = &'a Signed<Report>> {
         let named = || self.with_a_say(id, self.founding(id).as_deref(), &|_| true);
         let named = if self.words == Words::Here { named() } else { None };
@@ -198,14 +204,14 @@ impl<'a> Reading<'a> {
             .filter(move |group| group.cluster_id == id)
     }
 
-    /// Number of the last start of a server that an agent beside it has reported.
+    /// Returns the highest progress counter (start count or log index) that any agent has reported for this server.
     pub(super) fn last_start(self, server_id: &ServerId, cluster_id: ClusterId) -> Option<u64> {
         let holdings = self.counted(cluster_id).filter_map(|report| report.holds.as_ref());
         let same = holdings.filter(|held| held.server_id == *server_id && held.cluster_id == cluster_id);
         same.filter_map(|held| held.starts).max()
     }
 
-    /// The highest number that was ever given to a member of this cluster.
+    /// Returns the highest ordinal ever assigned to a member of this cluster.
     pub(super) fn highest_number(self, id: ClusterId) -> u16 {
         let founders = self.founding(id).map_or(0, |founding| founding.founders().len());
         let shown = self.groups(id).flat_map(|group| {
@@ -214,18 +220,19 @@ impl<'a> Reading<'a> {
         shown.max().unwrap_or(0).max(u16::try_from(founders).unwrap_or(u16::MAX))
     }
 
-    /// The latest of operators' words on the voters of a cluster.
+    /// Returns the latest voter list generation, which advances each time an operator sets the cluster's voters.
     pub(super) fn newest_generation(self, id: ClusterId) -> Generation {
         self.groups(id).map(|group| group.generation).max().unwrap_or_default()
     }
 
-    /// The number after all that reporters have given lists of this cluster themselves.
+    /// Returns the next version for a voter list whose server supplies none: one above the highest that any agent has
+    /// assigned.
     pub(super) fn next_own_index(self, id: ClusterId) -> u64 {
         let own = self.groups(id).filter(|group| !group.index.is_given);
         own.map(|group| group.index.value).max().unwrap_or(0) + 1
     }
 
-    /// True if a report of this node about a founded cluster counts.
+    /// Returns true if this node's reports about the cluster are authoritative.
     pub(super) fn may_report(self, id: ClusterId, is_alive: IsAlive<'_>) -> bool {
         self.with_a_say(id, self.founding(id).as_deref(), is_alive)
             .is_none_or(|named| named.contains(&self.me))
@@ -233,8 +240,8 @@ impl<'a> Reading<'a> {
 }
 
 impl Counting<'_> {
-    /// True if a majority of the voters that a list names say otherwise at a lower version, though they have heard of it: a list
-    /// that was committed is known to a majority of itself.
+    /// Returns true if a majority of the voters in this list are alive and, having seen it, report a different list
+    /// with a lower version. Such a list cannot have been committed, because a majority of its voters would know it.
     fn is_refuted(&self, counting: &[Counting<'_>], ids: FormerIds<'_>, is_alive: IsAlive<'_>) -> bool {
         let is_denial = |other: &&Counting<'_>| {
             let is_of_this =

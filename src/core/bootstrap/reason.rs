@@ -1,4 +1,4 @@
-//! Reasons why a server waits or must not go on: one table, with a code, a sentence and a remedy each.
+//! Lists the reasons why a server must wait or needs an operator, each with a code, a description and a remedy.
 
 mod rows;
 
@@ -26,12 +26,12 @@ reasons! {
         "no cluster is known and observers found none",
         "start the servers";
 
-    /// `--join-only`: waiting for a cluster that others found.
+    /// The agent runs with `--join-only` and is waiting for other servers to bootstrap a cluster.
     JoinOnly = "join_only",
         "no cluster is known and --join-only founds none",
         "check that its members are reachable";
 
-    /// `--cluster-id`: waiting for that cluster.
+    /// The agent runs with `--cluster-id` and is waiting to learn of that cluster.
     OnlyCluster {
         /// The only cluster that this agent joins.
         cluster_id: ClusterId,
@@ -39,7 +39,7 @@ reasons! {
         "cluster {cluster_id} of --cluster-id has not been heard of",
         "check that its members are reachable";
 
-    /// `--cluster-id`: other clusters are known, and not that one.
+    /// The agent runs with `--cluster-id`, but knows only other clusters.
     OtherClusters {
         /// The only cluster that this agent joins.
         cluster_id: ClusterId,
@@ -54,11 +54,11 @@ reasons! {
         "--founders does not name this server",
         "it joins once the named ones have founded; start them";
 
-    /// Fewer servers than expected are alive and heard from directly.
+    /// Fewer servers than required are alive and in direct contact.
     TooFewServers {
-        /// Number of such servers, this one included.
+        /// Number of eligible servers, including this one.
         have: usize,
-        /// Number of founders.
+        /// Number of servers required.
         need: usize,
     } = "too_few_servers",
         "{have} of {need} servers are alive and heard from",
@@ -74,7 +74,7 @@ reasons! {
         "{expect} founders are expected here, but {others}",
         "set the same --bootstrap-expect everywhere";
 
-    /// This server accepted a founding while it was configured otherwise.
+    /// This node accepted an initial configuration under different `--bootstrap-expect` or `--founders` settings.
     TermsChanged {
         /// Number of founders expected then.
         accepted: usize,
@@ -84,7 +84,8 @@ reasons! {
         "this server accepted a founding of {accepted} servers and now expects {expect}, or other ones",
         "set the earlier value again, or give it up with `chronik-agent bootstrap reset`";
 
-    /// A founding lists this server, which has not accepted it and would not.
+    /// An initial configuration names this server as a founder, but this node did not accept it and its bootstrap
+    /// settings do not match.
     NotAccepted {
         /// The cluster.
         cluster_id: ClusterId,
@@ -93,42 +94,42 @@ reasons! {
         "set --bootstrap-expect or --founders here as its other founders have it; if it is nobody's, say `chronik-agent bootstrap reset \
          --cluster {cluster_id}`";
 
-    /// More servers are known than a count can keep from founding twice.
+    /// So many servers are known that two disjoint quorums could each bootstrap a cluster.
     TooManyServers {
         /// Number of known servers.
         known: usize,
-        /// Largest number under which any two quorums share a server.
+        /// Maximum number of servers for which any two quorums overlap.
         most: usize,
-        /// The servers themselves, and the silent addresses.
+        /// The counted servers, and the seed addresses that have not answered.
         who: Counting,
     } = "too_many_servers",
         "{known} servers count, and beyond {most} two clusters could be founded: {who}",
         "if an address is gone, or belongs to another cluster with a different gossip key (which cannot answer), remove it from \
          the provider or run `chronik-agent bootstrap vouch --gone ADDR|ID`; start surplus servers with --join-only";
 
-    /// Some servers name the founders with `--founders`, and others count them.
+    /// Servers disagree on `--founders`, or some use it while others use `--bootstrap-expect`.
     FoundersDiffer {
-        /// Servers that are configured otherwise than this one.
+        /// Servers whose setting differs from this node's.
         others: Listing<NodeName>,
     } = "expect_mismatch",
         "some servers name the founders with --founders and others count them with --bootstrap-expect: {others} differ from this one",
         "set the same --founders everywhere, or the same --bootstrap-expect";
 
-    /// A provider has not answered yet, so that nobody knows which addresses it lists.
+    /// A discovery provider has not answered yet, so its seed addresses are unknown.
     UnheardProviders = "unheard_seeds",
         "a provider of --retry-join has not answered yet, and --seed-gate is strict",
         "see `chronik-agent discovery`, and mend the provider or take it out";
 
-    /// Listed addresses have not answered, and may be members of a cluster.
+    /// Some seed addresses have not answered, and may belong to an existing cluster.
     UnheardSeeds {
-        /// Those addresses.
+        /// The addresses that have not answered.
         addrs: Listing<SilentAddr>,
     } = "unheard_seeds",
         "no answer from {addrs}",
         "a cluster may exist there; wait, start them, take those that are gone out of the provider, or say of each \
          `chronik-agent bootstrap vouch --gone ADDR`";
 
-    /// The view changed less than the settle time ago.
+    /// The set of eligible servers changed recently, and must be stable for the settle time before a ballot starts.
     Settling = "settling",
         "the servers in view have just changed",
         "nothing to do";
@@ -146,7 +147,7 @@ reasons! {
         "the servers are agreeing on the founders in ballot {ballot}",
         "nothing to do";
 
-    /// A ballot of this server is under way, and some have not answered.
+    /// This node's ballot is in progress, and some servers have not answered.
     Unanswered {
         /// Highest ballot that was promised here.
         ballot: Ballot,
@@ -156,7 +157,7 @@ reasons! {
         "the servers are agreeing on the founders in ballot {ballot}",
         "if this lasts, look at {missing}, which have not answered";
 
-    /// Another node knows a cluster; its record is on the way.
+    /// A peer advertises a cluster, and this node is still fetching its details.
     Learning {
         /// The cluster.
         cluster_id: ClusterId,
@@ -169,35 +170,36 @@ reasons! {
         "no other server is known",
         "check the seeds and the network";
 
-    /// No other server is known, and no provider lists an address.
+    /// No other server is known, and no discovery provider lists a seed address.
     NoSeeds = "no_seeds",
         "no other server is known and no address to ask",
         "set --retry-join";
 
-    /// The record does not read.
+    /// The agent's persistent state cannot be read.
     Fault {
-        /// Error of the disk or of the decoder.
+        /// The I/O or decoding error.
         why: String,
     } = "fault",
         "the record of this agent cannot be trusted ({why})",
         "repair its state directory and restart it, or start over as a new node with `chronik-agent bootstrap reset`";
 
-    /// The record is of a version in which nodes had no keys.
+    /// The persistent state is from a version in which nodes had no keys.
     OldRecord = "old_record",
         "the record of this agent is of an earlier version, in which nodes had no keys, and holds a vote or a cluster that others \
          cannot verify",
         "start over as a new node with `chronik-agent bootstrap reset`, and where servers hold data, once each agent has, bring \
          their cluster under the agents with `chronik-agent bootstrap adopt`";
 
-    /// The record has changed, and the change could not be saved yet.
+    /// A change to the persistent state could not be written to disk yet.
     SaveFailed {
-        /// Error of the disk.
+        /// The I/O error.
         why: String,
     } = "fault",
         "the record of this agent cannot be written ({why})",
         "until that is mended, which is looked for every few seconds, this agent votes nothing";
 
-    /// The server is blank, and one that was told to initialise here may have been this one.
+    /// The local server has no data, but a server was previously started or told to initialise with this agent, so data
+    /// may have been lost.
     ServerStateLost {
         /// The cluster.
         cluster_id: ClusterId,
@@ -206,13 +208,14 @@ reasons! {
         "start it with its data, or have the other voters replace it, with `chronik-agent voters replace` and its name where they have \
          --server; never initialise it again";
 
-    /// The server is blank, one beside this agent has begun before, and others may have been started with what it has lost.
+    /// The local server has no data although it may have been started before, and not all other founders are confirmed
+    /// to have no data. They may depend on writes that it has lost.
     StateLostUnseen {
         /// The cluster.
         cluster_id: ClusterId,
-        /// Founders whose servers were not seen blank.
+        /// Founders whose servers are not confirmed to have no data.
         unseen: Listing<String>,
-        /// The founders, as they were agreed on.
+        /// The founders in the initial configuration.
         founders: Founders,
     } = "server_state_lost",
         "the server is blank, and one beside this agent was to initialise cluster {cluster_id} before; its data may be lost, since \
@@ -220,59 +223,59 @@ reasons! {
         "start theirs through `chronik-agent exec`, so that all are seen; if this one has lost data, or one of them is gone for \
          good, found anew with those that live, as with `chronik-agent bootstrap override --i-will-lose-data --founders {founders}`";
 
-    /// The server is blank, and does not announce what it was founded with.
+    /// The local server has no data, and its endpoints differ from those in the initial configuration.
     FounderMoved {
-        /// Endpoints that are others now, or gone.
+        /// Endpoints that have changed or been removed.
         endpoints: Listing<EndpointName>,
-        /// The founders, as they were agreed on.
+        /// The founders in the initial configuration.
         founders: Founders,
     } = "founder_moved",
         "this server was to found the cluster with other addresses than it announces now: {endpoints}",
         "announce the former ones again, or agree on the present ones with `chronik-agent bootstrap override --founders {founders}`, \
          as long as no founder's server has begun";
 
-    /// Another founder looks whether all servers are blank.
+    /// Another founder is checking that no founder has data, and the local server must not start meanwhile.
     OthersLook = "settling",
         "another founder looks whether all servers are blank",
         "nothing to do";
 
-    /// A server with data may be any, since nobody attests it.
+    /// The local server has not reported whether it has data, so a lost disk would go undetected.
     ServerUnknown = "server_unknown",
         "nobody has said whether the server holds data, so that a lost disk would not be seen",
         "start it through `chronik-agent exec --attest DIR`, or attest it with PUT /v1/server before it asks";
 
-    /// The server holds data and has not said of which cluster.
+    /// The local server has data but has not reported which cluster it belongs to.
     ServerHoldsData = "server_holds_data",
         "the server holds data of a cluster it does not name",
         "if the agents know no cluster, run `chronik-agent bootstrap adopt` on one of them; otherwise report the data's cluster_id \
          with PUT /v1/server, or move the data away so that the server joins as a new member";
 
-    /// Only nodes that are gone have said that a cluster exists.
+    /// The cluster is known only from reports, and none of the reporting nodes is alive.
     ClaimUnconfirmed {
         /// The cluster.
         cluster_id: ClusterId,
-        /// The nodes that said so.
+        /// The nodes that reported the cluster.
         by: Listing<String>,
     } = "claim_unconfirmed",
         "{by} said that cluster {cluster_id} exists, and none of them is alive",
         "start one of them, or if they are gone for good forget each with `chronik-agent forget NODE`, by name or id, or give the \
          cluster up with `chronik-agent bootstrap reset --cluster {cluster_id}`";
 
-    /// The server reports or holds data of another cluster than the one that is known here.
+    /// The local server reports, or holds data of, a different cluster from this agent's.
     ServerDisagrees {
-        /// The cluster of the server.
+        /// The server's cluster.
         server: ClusterId,
-        /// The cluster that is known here.
+        /// The agent's cluster.
         known: ClusterId,
     } = "server_disagrees",
         "the server is of cluster {server}, and this agent of {known}",
         "give the server an empty data directory, or correct what it reports";
 
-    /// The server's data is older than what is known of it.
+    /// The server's data has a lower start counter than was recorded earlier, so it was restored from a backup.
     ServerStateOld {
-        /// Number of the last start that its data shows.
+        /// The start counter in the server's data.
         shows: u64,
-        /// Number of the last start that is known.
+        /// The highest start counter recorded for the server.
         known: u64,
     } = "server_state_old",
         "the server's data shows start {shows} as its last, and start {known} is known: it is from a backup, and lacks what it has \
@@ -280,11 +283,12 @@ reasons! {
         "empty its data directory, start over with `chronik-agent bootstrap reset --i-will-lose-data`, and have the other voters take \
          the new server in the place of this one; where all were restored at once, delete .chronik-server-starts in each data directory";
 
-    /// The server's data is older than what is known of it, and its agents change its members.
+    /// The server's data was restored from a backup, and a driver manages the cluster's membership, so the agents can
+    /// replace it.
     ServerBehind {
-        /// The last entry or start that its data shows.
+        /// The last log index or start counter in the server's data.
         shows: u64,
-        /// The last one that is known.
+        /// The highest value recorded for the server.
         known: u64,
     } = "server_state_old",
         "the server's data ends with number {shows}, and it had reached {known} before: it is from a backup, and lacks what it has \
@@ -293,7 +297,7 @@ reasons! {
          were restored at once, go on with one of them by `chronik-agent voters recover`, or delete .chronik-server-starts in each \
          data directory that has it";
 
-    /// The server is no voter any more.
+    /// The local server has data but was removed from the voters.
     RemovedVoter {
         /// The cluster.
         cluster_id: ClusterId,
@@ -301,7 +305,7 @@ reasons! {
         "the server holds data of cluster {cluster_id} and was taken out of its voters",
         "empty its data directory, then it joins as a new one";
 
-    /// A newcomer is held back, since a voter is gone and not replaced yet.
+    /// A joining server must wait because a voter is gone and has not been replaced yet.
     VoterToReplace {
         /// The voter.
         voter: String,
@@ -310,7 +314,7 @@ reasons! {
         "start {voter} if it is to stay; it is replaced once it was gone for --replace-failed, or at once with \
          `chronik-agent voters replace {voter}`";
 
-    /// A newcomer is held back, since a voter is down.
+    /// A joining server must wait because a voter is down.
     VoterDown {
         /// The voter.
         voter: String,
@@ -318,11 +322,11 @@ reasons! {
         "voter {voter} is down, and no other is given a vote meanwhile",
         "start {voter}, or replace it with `chronik-agent voters replace {voter}`";
 
-    /// There are as many voters as are kept.
+    /// The cluster already has the configured number of voters.
     EnoughVoters {
         /// Number of voters.
         voters: u64,
-        /// Most that are kept.
+        /// The configured maximum (`--voters`).
         most: u64,
     } = "enough_voters",
         "there are {voters} voters, and {most} are kept",
@@ -339,21 +343,21 @@ reasons! {
         "{why}",
         "{remedy}";
 
-    /// No agent beside a leader has said anything about the server.
+    /// The local server is waiting to be admitted, and the leader's agent has sent no admission status for it.
     NobodyAdmits = "not_admitted",
         "the server is not among the members yet, and no agent beside a leader has said why",
         "start a majority of the voters, each with --server of its agent; where they have none, admit this server with its own tool and \
          start this agent without --server";
 
-    /// Another server runs beside this agent.
+    /// A different server is already running with this agent.
     AnotherServer {
-        /// The server that runs.
+        /// Id of the running server.
         up: ServerId,
     } = "another_server",
         "server {up} runs beside this agent",
         "stop it first, or give this server an agent of its own";
 
-    /// Another agent stands beside the data of the same server.
+    /// Another agent already reports a server with the same id, which suggests copied data.
     ServerIdTaken {
         /// The server.
         server_id: ServerId,
@@ -363,7 +367,7 @@ reasons! {
         "{by} stands beside server {server_id} already",
         "stop one of the two servers, or give this one an empty data directory: a copy of its data is no second voter";
 
-    /// Two lists of voters of one version contradict each other.
+    /// Servers have reported different voter lists with the same version.
     VotersDiffer {
         /// One list.
         one: Listing<Voter>,
@@ -373,26 +377,26 @@ reasons! {
         "servers report different voters under one version: {one}, and {other}",
         "have one of them report what its group says now";
 
-    /// The server's own list of voters is not the one that counts here.
+    /// The local server's own voter list differs from the list that the agents use.
     MembersDiffer {
-        /// Voters of the server's list alone.
+        /// Voters that appear only in the server's list.
         server: OneSided,
-        /// Voters of the other list alone.
+        /// Voters that appear only in the agents' list.
         counting: OneSided,
     } = "members_differ",
         "the server's own list of voters is not the one that counts here: only the server has {server}, only the other list {counting}",
         "if this lasts, start the server again, which has missed a change; if the other list is the wrong one, take that report back with \
          `chronik-agent bootstrap retract` on the node that made it";
 
-    /// Operators have said opposite things without having seen each other's word.
+    /// Operators have issued concurrent directives that contradict each other.
     OperatorsDisagree {
-        /// The clusters that one keeps and another gives up.
+        /// The clusters that one directive keeps and another gives up.
         clusters: Listing<ClusterId>,
     } = "operators_disagree",
         "operators have said opposite things of {clusters}",
         "say once more which is meant, with `chronik-agent bootstrap resolve --keep ID`";
 
-    /// An operator has given up the cluster of this server.
+    /// An operator has given up the cluster that the local server belongs to.
     ClusterGivenUp {
         /// The cluster.
         cluster_id: ClusterId,
@@ -400,13 +404,13 @@ reasons! {
         "an operator has given up cluster {cluster_id}, of which this server is",
         "empty its data directory and attest that it is blank, then it joins the cluster that was kept";
 
-    /// This server waits for the other founders of an operator's founding.
+    /// This node has accepted an operator override and is waiting for its other founders to accept it.
     OverridePending {
-        /// The founding.
+        /// The cluster that the override would create.
         cluster_id: ClusterId,
-        /// Founders that have not accepted it, each with its reason.
+        /// Founders that have not accepted the override, each with its reason.
         missing: Listing<String>,
-        /// Founders that have.
+        /// Founders that have accepted the override.
         others: Founders,
     } = "override_pending",
         "this server has accepted that an operator bootstraps cluster {cluster_id}, and others have not: {missing}",
@@ -419,13 +423,14 @@ reasons! {
         "the decision is being written to disk",
         "nothing to do";
 
-    /// Another process has a copy of this node's record, or had one before anything was founded.
+    /// Another process has or had a copy of this node's record before bootstrap completed, so this node no longer
+    /// votes.
     KeyWasCopied = "key_was_copied",
         "the state directory of this node was copied while it had given a vote, and the copy may have given another: this node \
          votes no more",
         "start over under a new id with `chronik-agent bootstrap reset`";
 
-    /// Others remember a later start of this node than its record does.
+    /// This node's record was rolled back: peers remember a later start than it shows.
     RecordRolledBack = "record_rolled_back",
         "the record of this node is older than what others remember of it, and a vote may be missing from it: it votes no more",
         "start over under a new id with `chronik-agent bootstrap reset`";
@@ -438,15 +443,15 @@ reasons! {
         "the agent at {addr} has this node's id",
         "one state directory was copied; stop one of the two and delete its copy";
 
-    /// Two clusters have one name.
+    /// Split brain: two clusters have the same name.
     TwoClusters {
-        /// The cluster of this server.
+        /// This server's cluster.
         ours: ClusterId,
-        /// The other one.
+        /// The rival cluster.
         rival: ClusterId,
-        /// The nodes that say that the first one exists.
+        /// The founders and reporters of this server's cluster.
         behind_ours: Listing<String>,
-        /// The nodes that say that the other one exists.
+        /// The founders and reporters of the rival cluster.
         behind_rival: Listing<String>,
     } = "two_clusters",
         "cluster {ours} ({behind_ours}) and cluster {rival} ({behind_rival}) have the same name",

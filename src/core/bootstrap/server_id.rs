@@ -1,4 +1,4 @@
-//! The id of a server beside an agent.
+//! Defines the id by which a server identifies itself to its agent.
 
 use std::fmt;
 
@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::InvalidName;
 
-/// A server's own name for itself. It keeps that beside its data, so that a server that lost its data has another one.
+/// An id that a server chooses for itself. It is stored with the server's data, so a server that loses its data gets a
+/// new id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ServerId(String);

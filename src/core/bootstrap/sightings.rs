@@ -1,4 +1,4 @@
-//! Other nodes and listed addresses, as gossip and the providers know them when it matters to the founding.
+//! Holds the view of peers and seed addresses that gossip and the discovery providers supply to the bootstrap protocol.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,18 +15,19 @@ use super::{
 };
 use crate::node::{NodeId, Role};
 
-/// The knowledge of gossip and the providers at one moment. It replaces the one before.
+/// A snapshot of the peers and seed addresses known to gossip and the discovery providers. It replaces the previous
+/// snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Sightings {
     /// The other nodes.
     pub nodes: BTreeMap<NodeId, Sighting>,
-    /// The servers that may have a vote, without this one: alive, remembered, or only listed by a provider.
+    /// The other servers that may cast a Paxos vote: alive, failed or departed, or known only as a seed address.
     pub counted: Counted,
     /// Number of addresses that the providers list, without this node's own.
     pub seeds: usize,
-    /// Listed addresses from which no answer has come.
+    /// Seed addresses that have not answered.
     pub unanswered_seeds: BTreeMap<SocketAddr, Listed>,
-    /// Set while a provider has not answered at all, so that nobody knows which addresses it lists.
+    /// True while some discovery provider has never answered, so that its addresses are unknown.
     pub unheard_providers: bool,
     /// Address of another agent that uses this node's id.
     pub duplicate: Option<SocketAddr>,
@@ -45,7 +46,7 @@ impl Sightings {
         let Counted { ids, silent } = counted;
         for Forgotten { id, last, .. } in forgotten.values().filter(|forgotten| forgotten.counts) {
             let is_member = self.nodes.contains_key(id);
-            // Another node at its address came after it: see `Sightings::counted`.
+            // Another node at the same address has replaced the forgotten one: see `Sightings::counted`.
             let addr = last.map(|last| last.addr).filter(|addr| !ids.values().any(|other| other == addr));
             if let Some(addr) = addr.filter(|_| !is_member && *id != me) {
                 ids.insert(*id, addr);
@@ -60,55 +61,56 @@ impl Sightings {
     }
 }
 
-/// An address that providers list.
+/// The origin of a seed address: since when it has been listed, and by which discovery providers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
-    /// Time since which it is listed.
+    /// Time since which the address has been listed.
     pub since: Instant,
-    /// Names of the providers that list it, for people. Thousands of addresses are copied each second, their names are not.
+    /// Names of the providers that list the address, for display. Shared because thousands of these entries are cloned
+    /// every second.
     pub by: Arc<BTreeSet<Arc<str>>>,
 }
 
 /// Another node, as gossip knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sighting {
-    /// Its entry in a founding.
+    /// The peer's entry for an initial configuration.
     pub founder: Founder,
     /// Its zone, such as a data centre.
     pub zone: Option<String>,
-    /// True if it stands beside a server.
+    /// Whether the peer is a server's agent or an observer.
     pub role: Role,
-    /// The way in which it is known.
+    /// The peer's liveness, and whether it is in direct contact.
     pub contact: Contact,
-    /// Number of founders that it expects, if it says so.
+    /// The number of founders that the peer expects, if it advertises one.
     pub expect: Option<u16>,
-    /// Digest of the founders that it names, if it names them: see [`Terms::named_digest`].
+    /// Digest of the peer's `--founders` list, if it has one: see [`Terms::named_digest`].
     ///
     /// [`Terms::named_digest`]: super::Terms::named_digest
     pub named: Option<u64>,
-    /// The cluster it knows.
+    /// The cluster id that the peer advertises.
     pub cluster_id: Option<ClusterId>,
-    /// Its server's word about itself.
+    /// Whether the peer's server has reported having data.
     pub attestation: Attestation,
-    /// Digest of what it knows of clusters; `None` if that is nothing.
+    /// Digest of the peer's replicated state; `None` if that state is empty.
     pub knowledge: Option<u64>,
 }
 
-/// The way in which a node is known.
+/// The liveness of a peer, and whether this node has heard from it directly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Contact {
     /// The node failed or left.
     Remembered,
-    /// Others say that the node is alive.
+    /// Other nodes report that the node is alive.
     Reported,
-    /// The node was heard from directly, just now.
+    /// The node was recently heard from directly.
     Direct,
 }
 
-/// A server's word about its data, as it is gossiped.
+/// Whether a server has data, as reported by the server and published in gossip.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Attestation {
-    /// No word yet.
+    /// The server has not reported yet.
     Silent,
     /// The server has no data.
     Blank,
@@ -117,7 +119,7 @@ pub enum Attestation {
 }
 
 impl Sighting {
-    /// True if the node is alive, heard from or reported.
+    /// Returns true if the peer is alive, by direct contact or according to other nodes.
     pub(super) fn is_alive(&self) -> bool {
         self.contact > Contact::Remembered
     }

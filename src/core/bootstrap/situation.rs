@@ -1,4 +1,5 @@
-//! Everything that the agreement depends on here, apart from the record: flags, gossip, the server, and the disk.
+//! Holds the in-memory inputs of the bootstrap protocol: configuration, the gossip view, the local server's state and
+//! disk faults.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,42 +26,43 @@ use super::{
 };
 use crate::node::{Endpoints, NodeId, Role};
 
-/// The situation of this server.
+/// Everything apart from the persistent record that this node's votes and decision depend on.
 #[derive(Debug, Clone)]
 pub(super) struct Situation {
     config: Config,
     founder: Founder,
     sightings: Sightings,
     protocols: Protocols,
-    /// The servers that may have a vote, this one included if it may.
+    /// The servers that may cast a Paxos vote, including this one.
     counted: Counted,
     server: Option<ServerReport>,
-    /// True while its report is that it is started now.
+    /// True while handling a report that the local server is about to be started.
     begins: bool,
-    /// Time at which the server last showed that it waits; `None` once it was told to start.
+    /// Time at which the local server last showed that it is waiting to start; `None` once it has been told to start.
     waits_since: Option<Instant>,
-    /// Progress of the look at the other founders' servers.
+    /// Progress of the check that no founder's server has data.
     looking: Looking,
-    /// The cluster that the server reported last, if that is not the one that is known here.
+    /// The cluster that the local server last reported, if it differs from this agent's cluster.
     misreported: Option<ClusterId>,
-    /// The server's own list of voters, while it is to be compared with the one that counts here.
+    /// The local server's own voter list, kept for comparison with the list that the agents use.
     server_list: Option<EstablishedReport>,
-    /// The last word about the place of the server among the members.
+    /// The latest admission status for the local server, from the leader's agent.
     admittance: Heard,
-    /// The cluster that the server is to bring up alone, until it has reported that it does.
+    /// The cluster that the local server must recover as its only voter. Cleared when the server next reports the
+    /// cluster.
     recovers: Option<ClusterId>,
-    /// The reason for which the record cannot be relied on.
+    /// The reason why the persistent state cannot be read, trusted or written.
     fault: Option<Reason>,
 }
 
-/// Progress of the look at the other founders' servers.
+/// Progress of the check that no founder's server has data.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Looking {
-    /// True if all were blank at one moment of this wait.
+    /// True if all founders had no data at the same moment during the local server's current wait.
     pub(super) has_passed: bool,
-    /// True while another founder looks: no server here is started meanwhile.
+    /// True while another founder is running the check. The local server is not started meanwhile.
     pub(super) is_held: bool,
-    /// Founders whose servers were not seen blank.
+    /// Founders whose servers are not yet confirmed to have no data.
     pub(super) unseen: Vec<NodeId>,
 }
 
@@ -101,7 +103,7 @@ impl Situation {
         self.config.zone = zone;
     }
 
-    /// The entry of this server in a founding.
+    /// Returns this node's entry for an initial configuration.
     pub(super) fn founder(&self) -> &Founder {
         &self.founder
     }
@@ -118,7 +120,7 @@ impl Situation {
         self.protocols = protocols;
     }
 
-    /// Takes `sightings` as what is known now; this node is no other node.
+    /// Replaces the view of peers and seeds. This node is removed from the peers and added to the counted servers.
     pub(super) fn set_sightings(&mut self, sightings: Sightings) {
         self.sightings = sightings;
         self.sightings.nodes.remove(&self.founder.id);
@@ -126,7 +128,8 @@ impl Situation {
         self.counted.ids.insert(self.founder.id, self.founder.addr);
     }
 
-    /// Counts on whom an operator has only forgotten, and no more whom he calls gone for good, and whose votes are settled.
+    /// Adjusts the set of possible Paxos participants: forgotten nodes still count, while nodes declared gone and those
+    /// in `settled` do not.
     pub(super) fn discount(
         &mut self,
         spoken: &Spoken,
@@ -136,8 +139,8 @@ impl Situation {
         self.sightings.discount(&mut self.counted, self.founder.id, spoken, settled, forgotten);
     }
 
-    /// True if this node is alive, or is said to be. One at whose address a younger one lives is gone, even if nobody has noticed
-    /// yet.
+    /// Returns true if the node `id` is alive according to gossip. A node whose address is now used by a newer node
+    /// counts as dead, even before the failure detector notices.
     pub(super) fn is_alive(&self, id: NodeId) -> bool {
         if id == self.founder.id {
             return true;
@@ -149,7 +152,7 @@ impl Situation {
         addr != self.founder.addr && !self.sightings.nodes.iter().any(is_heir)
     }
 
-    /// True if a node that somebody calls gone is alive, or one at the address that he calls so.
+    /// Returns true if a node declared gone is alive, or if a live node uses an address declared gone.
     pub(super) fn answers(&self, gone: Gone) -> bool {
         match gone {
             Gone::Id(id) => self.is_in_view(id),
@@ -159,12 +162,12 @@ impl Situation {
         }
     }
 
-    /// True if gossip calls this node alive.
+    /// Returns true if gossip shows the peer `id` as alive.
     pub(super) fn is_in_view(&self, id: NodeId) -> bool {
         self.sightings.nodes.get(&id).is_some_and(Sighting::is_alive)
     }
 
-    /// The entry of a node as it announces itself now, if it has said anything yet.
+    /// Returns a node's currently advertised name and addresses, or `None` for a peer that has advertised no endpoints.
     pub(super) fn announced(&self, id: NodeId) -> Option<&Founder> {
         if id == self.founder.id {
             return Some(&self.founder);
@@ -173,7 +176,7 @@ impl Situation {
         founder.filter(|founder| !founder.endpoints.is_empty())
     }
 
-    /// The name of a node for people: that of its gossip, else its id.
+    /// Returns a node's display name from gossip, or its id if the node is unknown.
     pub(super) fn name_of(&self, id: NodeId) -> String {
         if id == self.founder.id {
             return self.founder.name.to_string();
@@ -181,57 +184,57 @@ impl Situation {
         self.sightings.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.founder.name.to_string())
     }
 
-    /// The cluster that the server reported last, if it is not the one that is known here.
+    /// Returns the cluster that the local server last reported, if it differs from this agent's cluster.
     pub(super) fn misreported(&self) -> Option<ClusterId> {
         self.misreported
     }
 
-    /// Notes the last report of the server: the cluster, if it is not the one that is known here.
+    /// Records the cluster that the local server wrongly reported, or clears it with `None`.
     pub(super) fn set_misreported(&mut self, cluster_id: Option<ClusterId>) {
         self.misreported = cluster_id;
     }
 
-    /// The server's own list of voters, if it is to be compared with the one that counts here.
+    /// Returns the local server's own voter list, if one was supplied for comparison with the agents' list.
     pub(super) fn server_list(&self) -> Option<&EstablishedReport> {
         self.server_list.as_ref()
     }
 
-    /// Takes over the server's own list of voters.
+    /// Stores the local server's own voter list.
     pub(super) fn set_server_list(&mut self, list: Option<EstablishedReport>) {
         self.server_list = list;
     }
 
-    /// The place of the server among the members of this cluster, if anybody has said it of late.
+    /// Returns the local server's admission status in this cluster, if one was received recently.
     pub(super) fn admittance(&self, id: ClusterId) -> Option<&Admittance> {
         self.admittance.about(id)
     }
 
-    /// Takes in a word about that place.
+    /// Stores an admission status received from the leader's agent.
     pub(super) fn hear_admittance(&mut self, from: NodeId, word: Admittance, now: Instant) {
         self.admittance.hear(from, word, now);
     }
 
-    /// Forgets the last word about that place.
+    /// Discards the stored admission status.
     pub(super) fn spend_admittance(&mut self) {
         self.admittance = Heard::default();
     }
 
-    /// The cluster that the server is to bring up alone.
+    /// Returns the cluster that the local server must recover as its only voter, if any.
     pub(super) fn recovers(&self) -> Option<ClusterId> {
         self.recovers
     }
 
-    /// Notes which cluster the server is to bring up alone, or that it has.
+    /// Sets the cluster that the local server must recover as its only voter. `None` ends the recovery.
     pub(super) fn set_recovers(&mut self, cluster_id: Option<ClusterId>) {
         self.recovers = cluster_id;
     }
 
-    /// The node whose word that is.
+    /// Returns the agent that sent the current admission status.
     pub(super) fn admits(&self) -> Option<NodeId> {
         self.admittance.from()
     }
 
-    /// Forgets a word that counts no more; returns the time at which the present one ends.
+    /// Discards the admission status if it has expired. Otherwise returns its expiry time.
     pub(super) fn end_admittance(&mut self, now: Instant) -> Option<Instant> {
         self.admittance.end(now)
     }
@@ -248,39 +251,40 @@ impl Situation {
         self.begins = begins;
     }
 
-    /// True if the server says the very start once more that is noted: the answer was lost on its way, and nothing was started.
+    /// Returns true if the server is repeating the start request that is already recorded. The first response was then
+    /// lost, and nothing was started.
     pub(super) fn begins_again(&self, notes: &Notes) -> bool {
         let start = self.server.as_ref().and_then(|server| Some((&server.server_id, server.starts?)));
         self.begins && start.is_some_and(|(server, number)| notes.start_of(server) == Some(number))
     }
 
-    /// Notes that the server has just shown that it waits.
+    /// Records that the local server has just shown that it is waiting to start.
     pub(super) fn note_wait(&mut self, now: Instant) {
         self.waits_since = Some(now);
     }
 
-    /// Notes that the server is told to start, or has started.
+    /// Records that the local server is no longer waiting: it was told to start, or has started.
     pub(super) fn end_wait(&mut self) {
         self.waits_since = None;
     }
 
-    /// True if the server is blank at this moment, and waits.
+    /// Returns true if the local server has no data and has recently shown that it is waiting to start.
     pub(super) fn is_seen_blank(&self, now: Instant) -> bool {
         let waits = self.waits_since.is_some_and(|since| now < since + SEEN_FOR);
         waits && self.server.as_ref().is_some_and(|server| !server.has_state)
     }
 
-    /// The server here as an operator's founding looks at it.
+    /// Returns the local server's state as needed to accept or refuse an operator override.
     pub(super) fn server_seen(&self, now: Instant) -> ServerSeen {
         ServerSeen { holds_data: self.server_holds_data(), is_seen_blank: self.is_seen_blank(now) }
     }
 
-    /// Progress of the look at the other founders' servers.
+    /// Returns the progress of the check that no founder's server has data.
     pub(super) fn looking(&self) -> &Looking {
         &self.looking
     }
 
-    /// Takes over the progress of the look.
+    /// Stores the progress of the check that no founder's server has data.
     pub(super) fn set_looking(&mut self, looking: Looking) {
         self.looking = looking;
     }
@@ -289,24 +293,24 @@ impl Situation {
         self.fault.as_ref()
     }
 
-    /// Notes that the record does not read; no later write mends that.
+    /// Records that the persistent state is unreadable. A later successful write does not clear this fault.
     pub(super) fn set_fault(&mut self, fault: Reason) {
         self.fault = Some(fault);
     }
 
-    /// Notes that the record cannot be saved, unless it is not even readable.
+    /// Records a write failure, unless the more serious fault of an unreadable record is already set.
     pub(super) fn set_unsaved(&mut self, why: String) {
         if !matches!(self.fault, Some(Reason::Fault { .. } | Reason::OldRecord)) {
             self.fault = Some(Reason::SaveFailed { why });
         }
     }
 
-    /// Notes that the disk takes writes again; returns true if it did not before.
+    /// Clears a write failure. Returns true if there was one.
     pub(super) fn clear_unsaved(&mut self) -> bool {
         self.fault.take_if(|fault| matches!(fault, Reason::SaveFailed { .. })).is_some()
     }
 
-    /// This server's part in ballots now.
+    /// Returns the settings and state with which this node currently takes part in ballots.
     pub(super) fn participation(&self) -> Participation<'_> {
         let terms = match (&self.config.terms, self.refusal()) {
             (_, Some(refusal)) => Err(refusal),
@@ -339,7 +343,7 @@ impl Situation {
         }
     }
 
-    /// The only cluster that the operator allows.
+    /// Returns the cluster id set with `--cluster-id`, the only cluster that this agent may join.
     pub(super) fn pinned(&self) -> Option<ClusterId> {
         match self.config.admission {
             Admission::Only(id) => Some(id),
@@ -351,12 +355,12 @@ impl Situation {
         self.server.as_ref().is_some_and(|server| server.has_state)
     }
 
-    /// True if a server that starts now has no data, and puts itself on the list of members while it does.
+    /// Returns true if the local server has no data and is of a kind that adds itself to the cluster when it starts.
     pub(super) fn is_newcomer(&self) -> bool {
         self.config.entry == Entry::ByItself && self.server.as_ref().is_some_and(|server| !server.has_state)
     }
 
-    /// The server's word about its data.
+    /// Returns whether the local server has reported having data.
     pub(super) fn attestation(&self) -> Attestation {
         match &self.server {
             None => Attestation::Silent,
@@ -365,33 +369,33 @@ impl Situation {
         }
     }
 
-    /// The most servers that the terms bear; `None` if they bear any number.
+    /// Returns the maximum number of servers for which quorums still overlap, or `None` if there is no limit.
     fn most_servers(&self) -> Option<usize> {
         self.config.terms.as_ref()?.most_servers()
     }
 
-    /// The most servers that the terms bear, if more are counted.
+    /// Returns the server limit if the number of counted servers exceeds it.
     pub(super) fn too_many_servers(&self) -> Option<usize> {
         self.most_servers().filter(|most| self.counted.len() > *most)
     }
 
-    /// The servers that may have a vote, this one included.
+    /// Returns the servers that may cast a Paxos vote, including this one.
     pub(super) fn counted(&self) -> &Counted {
         &self.counted
     }
 
-    /// The other servers that are alive, heard from or reported.
+    /// Returns the live peers that have the server role.
     pub(super) fn alive_servers(&self) -> impl Iterator<Item = &Sighting> {
         self.sightings.nodes.values().filter(|node| node.role == Role::Server && node.is_alive())
     }
 
-    /// The entries of all known nodes, as gossip knows them, and of this one.
+    /// Returns the id, name and addresses of every node known to gossip, including this one.
     pub(super) fn known_founders(&self) -> Vec<&Founder> {
         let others = self.sightings.nodes.values().map(|node| &node.founder);
         others.chain([&self.founder]).collect()
     }
 
-    /// All other nodes that are known, alive or not.
+    /// Returns the ids of all known peers, alive or not.
     pub(super) fn others(&self) -> Vec<NodeId> {
         self.sightings.nodes.keys().copied().collect()
     }

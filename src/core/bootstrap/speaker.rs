@@ -1,4 +1,4 @@
-//! The speaker of an operator's word. For people: neither the name nor the time decides anything.
+//! Identifies the author of an operator directive. The name and the time are informational and affect no decision.
 
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
@@ -6,22 +6,22 @@ use serde::{Deserialize, Serialize};
 use super::cbor;
 use crate::node::PersonName;
 
-/// The person who said a word, and when.
+/// The person who issued an operator directive, and when.
 #[derive(
     Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct Speaker {
-    /// The name that the request gave, which nobody has proven; `None` if it gave none.
+    /// The name given in the request, which is not authenticated; `None` if there was none.
     #[n(0)]
     pub by: Option<SpeakerName>,
-    /// Milliseconds since 1970, by the clock of the node where it was said.
+    /// Unix time in milliseconds, by the clock of the node where the directive was issued.
     #[n(1)]
     pub at_ms: u64,
 }
 
-/// The name of a speaker.
+/// The name of the person who issued an operator directive.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(transparent)]
 #[cbor(transparent)]

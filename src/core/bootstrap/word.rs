@@ -1,5 +1,5 @@
-//! Words of operators: a set that only grows. A word stands while no word that has seen it stands over it, so that no clock and no
-//! order of arrival decides.
+//! Stores operator directives as a grow-only set. A directive applies unless a causally later one supersedes it, so the
+//! result is independent of clocks and delivery order.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,13 +17,13 @@ use crate::{
     signing::{Domain, Signed, Statement},
 };
 
-/// The name of a word: the digest of all of it.
+/// The id of an operator directive: a digest of its whole content.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct WordId(#[n(0)] ClusterId);
 
 impl WordId {
-    /// Its bytes.
+    /// Returns the id as bytes.
     pub(super) fn as_bytes(&self) -> &[u8; 16] {
         self.0.as_bytes()
     }
@@ -47,63 +47,63 @@ impl<'de> Deserialize<'de> for WordId {
     }
 }
 
-/// A word of an operator.
+/// An operator directive, with its origin and causal history.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct Word {
-    /// Content of the word.
+    /// The action that the directive orders.
     #[n(0)]
     pub said: Said,
-    /// The node at which it was said.
+    /// The node where the directive was issued.
     #[cbor(n(1), with = "cbor::node_id")]
     pub node: NodeId,
-    /// Number of the word among those of that node.
+    /// Sequence number among the directives issued at that node.
     #[n(2)]
     pub number: u64,
-    /// The words that were known there.
+    /// The directives that the node already knew, which causally precede this one.
     #[n(3)]
     pub seen: BTreeSet<WordId>,
-    /// The person who said it.
+    /// The person who issued the directive.
     #[n(4)]
     pub by: Speaker,
 }
 
-/// A word as readers see it.
+/// An operator directive as shown in the status, without its causal history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Uttered {
-    /// Content of the word.
+    /// The action that the directive orders.
     pub said: Said,
-    /// The node at which it was said.
+    /// The node where the directive was issued.
     pub node: NodeId,
-    /// The person who said it.
+    /// The person who issued the directive.
     pub by: Speaker,
 }
 
-/// The content of a word.
+/// The action that an operator directive orders.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(rename_all = "snake_case")]
 pub enum Said {
-    /// This cluster is the one that is meant; the others named are given up.
+    /// Resolves a split brain by keeping one cluster and giving up the others.
     #[n(0)]
     Keep {
-        /// The cluster that is meant.
+        /// The cluster to keep.
         #[n(0)]
         kept: ClusterId,
-        /// The clusters that are given up.
+        /// The clusters to give up.
         #[n(1)]
         given_up: BTreeSet<ClusterId>,
     },
-    /// This cluster is over.
+    /// Retires this cluster.
     #[n(1)]
     Over(#[n(0)] ClusterId),
-    /// The node of this id is gone for good and counts no more.
+    /// Declares this node permanently gone, so that it no longer counts towards the server limit.
     #[n(2)]
     GoneId(#[cbor(n(0), with = "cbor::node_id")] NodeId),
-    /// The agent at this address is gone for good and counts no more.
+    /// Declares the agent at this address permanently gone, so that it no longer counts towards the server limit.
     #[n(3)]
     GoneAddr(#[cbor(n(0), with = "cbor::text")] SocketAddr),
-    /// This node is gone from every view, until it shows that it lives.
+    /// Hides this node from every view until it proves that it is alive.
     #[n(4)]
     Forgotten(#[n(0)] Forgotten),
 }
@@ -127,29 +127,29 @@ impl fmt::Display for Said {
 }
 
 impl Word {
-    /// Tells whoever reads the log, once on each node.
+    /// Logs the directive. Each node does so once, when it first stores it.
     pub(super) fn log(&self) {
         tracing::info!(by = %self.by, at = %self.node, "an operator has said: {}", self.said);
     }
 
-    /// The name of this word.
+    /// Computes the directive's id from its content.
     pub fn id(&self) -> WordId {
         let bytes = minicbor::to_vec(self).expect("writing to a vector cannot fail");
         WordId(digest::first(Sha256::new_with_prefix(bytes)).into())
     }
 }
 
-/// A node or an address that an operator calls gone for good.
+/// A node or an address that an operator declares permanently gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Gone {
     /// A node.
     Id(NodeId),
-    /// An address that a provider lists.
+    /// A seed address listed by a discovery provider.
     Addr(SocketAddr),
 }
 
 impl Gone {
-    /// The word that says so.
+    /// Returns the directive that declares this node or address gone.
     pub(super) fn said(self) -> Said {
         match self {
             Self::Id(id) => Said::GoneId(id),
@@ -167,27 +167,28 @@ impl fmt::Display for Gone {
     }
 }
 
-/// The words on clusters and on those that are gone for good. Members that are forgotten are no more to be seen, and there may be many.
+/// Returns the directives to show in the status. `forget` directives are omitted, because forgotten nodes should stay
+/// hidden and there may be many.
 pub(super) fn uttered(words: &BTreeMap<WordId, Signed<Word>>) -> impl Iterator<Item = Uttered> {
     let shown = words.values().filter(|word| !matches!(word.said, Said::Forgotten(_)));
     shown.map(|word| Uttered { said: word.said.clone(), node: word.node, by: word.by.clone() })
 }
 
-/// The clusters that operators have spoken about, by the words that stand.
+/// The combined effect of all operator directives that have not been superseded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Spoken {
-    /// Clusters that are given up or over.
+    /// Clusters that an operator has given up or retired.
     pub(super) ended: BTreeSet<ClusterId>,
-    /// Clusters of which one standing word says that they are kept and another that they are not.
+    /// Clusters that one directive keeps and a concurrent one gives up.
     pub(super) disputed: BTreeSet<ClusterId>,
-    /// Ids that are gone for good.
+    /// Nodes declared permanently gone.
     pub(super) gone: BTreeSet<NodeId>,
-    /// Addresses that are gone for good.
+    /// Addresses declared permanently gone.
     pub(super) gone_addrs: BTreeSet<SocketAddr>,
 }
 
 impl Spoken {
-    /// Weighs all words.
+    /// Computes the combined effect of a set of directives.
     pub(super) fn weigh(words: &BTreeMap<WordId, Signed<Word>>) -> Self {
         let is_overruled = |id: &WordId, word: &Word| {
             words.values().any(|later| {
@@ -209,7 +210,7 @@ impl Spoken {
                 Said::Forgotten(_) => {}
             }
         }
-        // A later word about one cluster leaves what an earlier one said about others.
+        // A retired cluster stays retired after a later directive, unless that directive keeps this very cluster.
         let all = words.values().filter_map(|word| match &word.said {
             Said::Over(id) => Some(*id),
             Said::Keep { .. } | Said::GoneId(_) | Said::GoneAddr(_) | Said::Forgotten(_) => None,
@@ -222,7 +223,7 @@ impl Spoken {
 }
 
 impl Said {
-    /// The node or address that it calls gone for good.
+    /// Returns the node or address that this directive declares permanently gone, if any.
     pub fn gone(&self) -> Option<Gone> {
         match self {
             Self::GoneId(id) => Some(Gone::Id(*id)),
@@ -254,8 +255,8 @@ mod tests {
         Spoken::weigh(&words.iter().map(signed).collect())
     }
 
-    /// Every order of arrival ends in the same state, because words are a set; two that contradict each other unseen are disputed,
-    /// and a third that has seen both ends it.
+    /// Directives form a set, so delivery order is irrelevant. Two concurrent, contradictory directives are disputed
+    /// until a third one supersedes both.
     #[test]
     fn opposite_words_are_disputed_until_one_is_said_that_has_seen_both() {
         let (k, l): (ClusterId, ClusterId) = ([1; 16].into(), [2; 16].into());
@@ -271,7 +272,7 @@ mod tests {
         assert_eq!((spoken.ended, spoken.disputed), ([l].into(), BTreeSet::new()));
     }
 
-    /// A later word about another node, or about clusters, has only seen the one before: who is gone stays gone.
+    /// A directive that declares a node gone is not superseded by later directives about other nodes or about clusters.
     #[test]
     fn a_word_on_one_that_is_gone_is_overruled_by_none() {
         let word = |said, number, seen: &[&Word]| {

@@ -1,42 +1,44 @@
-//! Rows of the table of reasons, and the enum that is made of them.
+//! Defines the macro that generates the `Reason` enum from a table, and the type of that table's rows.
 
 /// One row of the table of reasons. In the texts, a name in braces stands for a field of the variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReasonEntry {
-    /// Name in answers, events and metrics; two variants of which only the sentences differ share one.
+    /// The code used in API responses, events and metrics. Variants that differ only in their texts share a code.
     pub code: &'static str,
-    /// Sentence that says what is the case.
+    /// Description of the problem.
     pub sentence: &'static str,
-    /// Sentence that says what to do about it.
+    /// Advice on how to fix the problem.
     pub remedy: &'static str,
 }
 
-/// Makes the enum `Reason`, its code and its texts of one row a reason: `Variant { fields } = "code", "sentence", "remedy";`.
+/// Generates the `Reason` enum with its codes and texts, from one row per reason:
+/// `Variant { fields } = "code", "sentence", "remedy";`.
 macro_rules! reasons {
     ($(
         $(#[$doc:meta])*
         $variant:ident $({ $( $(#[$field_doc:meta])* $field:ident: $type:ty, )* })?
             = $code:literal, $sentence:literal, $remedy:literal;
     )*) => {
-        /// Reason to wait or to call for an operator. [`Reason::code`] is for programs, the printed text for people.
+        /// A reason why the server must wait or an operator must act. [`Reason::code`] is for programs; the `Display`
+        /// text is for people.
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub enum Reason {
             $( $(#[$doc])* $variant $({ $( $(#[$field_doc])* $field: $type, )* })?, )*
         }
 
         impl Reason {
-            /// Every row of the table, in its order.
+            /// All reasons, in declaration order.
             pub const TABLE: &'static [ReasonEntry] =
                 &[$( ReasonEntry { code: $code, sentence: $sentence, remedy: $remedy }, )*];
 
-            /// The name of the reason in answers, events and metrics.
+            /// Returns the code that identifies the reason in API responses, events and metrics.
             pub fn code(&self) -> &'static str {
                 match self {
                     $( Self::$variant { .. } => $code, )*
                 }
             }
 
-            /// The sentence that says what is the case.
+            /// Returns a description of the problem.
             #[expect(unused_variables, reason = "not every sentence names every field")]
             pub fn sentence(&self) -> String {
                 match self {
@@ -44,7 +46,7 @@ macro_rules! reasons {
                 }
             }
 
-            /// The sentence that says what to do about it.
+            /// Returns advice on how to fix the problem.
             #[expect(unused_variables, reason = "not every remedy names every field")]
             pub fn remedy(&self) -> String {
                 match self {
