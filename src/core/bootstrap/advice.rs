@@ -1,4 +1,4 @@
-//! The instruction to the server as data: one decision, with all that it needs.
+//! Defines the decision that the agent gives its local server, with the data needed to act on it.
 
 use std::net::SocketAddr;
 
@@ -8,26 +8,27 @@ use super::{
     reason::Reason,
 };
 
-/// The decision for the server beside this agent.
+/// The instruction for the local server: wait, bootstrap, resume, join, or stop because of a conflict.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// Nothing yet. Carries no founders and no voters, so that they cannot be used by mistake.
+    /// Do not start yet. This variant carries no founders or voters, so that they cannot be used by mistake.
     Wait {
         /// Every reason that applies.
         reasons: Vec<Reason>,
     },
-    /// Initialise with exactly these founders. The same answer after every restart, until the group is established.
+    /// Initialise a new cluster with exactly these founders. The founders stay the same across restarts, and the
+    /// decision applies until the cluster is established.
     Bootstrap(Group),
-    /// You are a member: start with your data, never initialise.
+    /// The server is a member: start with the existing data, and never initialise.
     Resume(Group),
-    /// A cluster exists: ask its voters to add you.
+    /// A cluster exists: ask its voters to add this server.
     Join(Group),
-    /// Nothing is decided until an operator says what is meant.
+    /// Do not start until an operator resolves a split brain or a duplicate node id.
     Conflict(Conflict),
 }
 
 impl Decision {
-    /// The cluster that a server is told of.
+    /// Returns the cluster to bootstrap, resume or join, or `None` if the server must not start.
     pub fn group(&self) -> Option<&Group> {
         match self {
             Self::Bootstrap(group) | Self::Resume(group) | Self::Join(group) => Some(group),
@@ -35,7 +36,7 @@ impl Decision {
         }
     }
 
-    /// The reasons to wait, or of a conflict.
+    /// Returns the reasons for a wait or a conflict. Empty for other decisions.
     pub fn reasons(&self) -> &[Reason] {
         match self {
             Self::Wait { reasons } | Self::Conflict(Conflict { reasons, .. }) => reasons,
@@ -44,44 +45,47 @@ impl Decision {
     }
 }
 
-/// A cluster, and this server's place in it.
+/// The cluster that a decision refers to, and the local server's role in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
-    /// Its identity.
+    /// The cluster id.
     pub cluster_id: ClusterId,
-    /// True if a server reported that the group exists.
+    /// True if a server has reported that the cluster is running.
     pub established: bool,
-    /// This server in it.
+    /// The local server's role in the cluster.
     pub me: Me,
-    /// Its founders as they were founded, the first with ordinal 1; empty if it is older than its agents.
+    /// The founders as listed in the initial configuration, starting with ordinal 1; empty if the cluster existed
+    /// before its agents.
     pub founders: Vec<Founder>,
-    /// Its voters, with what they announce now.
+    /// The voters, with their currently advertised names and endpoints.
     pub voters: Vec<Voter>,
-    /// True if the server is to come up as the only member, by an operator's word: what the others alone had acknowledged is lost.
+    /// True if an operator has ordered the server to recover the cluster as its only member. Writes that only other
+    /// servers acknowledged are lost.
     pub recovers: bool,
-    /// All members on the leader's list, this server and those without a vote included, as they are listed; empty unless the agent
-    /// beside the leader has said that this server is one of them, though it is no voter that holds data.
+    /// All members as the leader lists them, including this server and learners. Empty unless the leader's agent has
+    /// confirmed that this server is a member, and cleared once it is a voter with data.
     pub members: Vec<Voter>,
 }
 
-/// This server's place in a cluster.
+/// The local server's role in a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Me {
-    /// True if it is a founder.
+    /// True if the server is a founder.
     pub founder: bool,
-    /// True if it votes.
+    /// True if the server is a voter.
     pub voter: bool,
-    /// Its number, the same on every node: a founder's from 1 on, any other's from its admission, where the server has numbers.
+    /// The server's member number, the same on every node. Founders are numbered from 1; other servers get a number on
+    /// admission, if the server numbers its members.
     pub ordinal: Option<u16>,
 }
 
-/// Facts that contradict each other.
+/// A conflict that needs an operator: a split brain, or two agents with the same node id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Conflict {
-    /// The clusters of this name that stand, one of which this node is a founder of first.
+    /// The active clusters with this name. A cluster that has this node as a founder comes first.
     pub clusters: Vec<ClusterId>,
     /// Address of another agent that uses this node's id.
     pub duplicate: Option<SocketAddr>,
-    /// The contradictions, with how to end each.
+    /// A description and a remedy for each conflict.
     pub reasons: Vec<Reason>,
 }

@@ -1,8 +1,8 @@
-//! The agreement itself, without time: acceptor, proposer and learner over one record. This is what the checker
-//! explores; everything around it only decides *when* to ask.
+//! Combines the Paxos acceptor, proposer and learner over one record, without any timers. The model checker explores
+//! this code; the surrounding modules only decide *when* to send requests.
 //!
-//! A change of the record takes effect here at once, and outside only after it is saved: the caller holds back every
-//! message until then (see [`super::outbox`]).
+//! A change to the record takes effect here immediately, but is visible to peers only once it is saved: the caller
+//! holds back every message until then (see [`super::outbox`]).
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
@@ -33,42 +33,42 @@ use crate::{
     signing::Signed,
 };
 
-/// One server's part in the agreement.
+/// One node's Paxos state: its persistent record and the ballot that it is running, if any.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Agreement {
     record: FoundingRecord,
     campaign: Option<Campaign>,
-    /// The servers by whose number the last ballot was refused.
+    /// The counted servers that exceeded the server limit and so ended the last ballot.
     refused: Option<Counted>,
 }
 
 impl Agreement {
-    /// Starts from a record, which is all that a restart leaves.
+    /// Creates the Paxos state from a record, which is all that survives a restart.
     pub(super) fn new(record: FoundingRecord) -> Self {
         Self { record, campaign: None, refused: None }
     }
 
-    /// This server.
+    /// Returns this node's id.
     pub(super) fn me(&self) -> NodeId {
         self.record.node_id()
     }
 
-    /// The record as it is now, saved or not.
+    /// Returns the current record, including unsaved changes.
     pub(super) fn record(&self) -> &FoundingRecord {
         &self.record
     }
 
-    /// The ballot that this server runs, if it runs one.
+    /// Returns the ballot that this node is running, if any.
     pub(super) fn campaign(&self) -> Option<&Campaign> {
         self.campaign.as_ref()
     }
 
-    /// The knowledge of clusters here, saved or not.
+    /// Returns the replicated state, including unsaved changes.
     pub(super) fn knowledge(&self) -> &Knowledge {
         &self.record.knowledge
     }
 
-    /// The servers that one which refused the last ballot counts, if it refused it for their number.
+    /// Returns the counted servers if the last ballot ended because they exceeded the server limit.
     pub(super) fn refused(&self) -> Option<&Counted> {
         self.refused.as_ref()
     }
@@ -82,7 +82,7 @@ impl Agreement {
         });
     }
 
-    /// Takes in a message, and answers it if it asks for an answer.
+    /// Handles a Paxos message or a state request, and returns the response if one is needed.
     pub(super) fn receive(&mut self, from: NodeId, body: &Body, part: &Participation<'_>) -> Option<Body> {
         let answer = match body {
             Body::Prepare(prepare) if prepare.ballot.node == from => {
@@ -96,7 +96,7 @@ impl Agreement {
                 self.count(part, |campaign, terms| campaign.add_promise(from, (**promise).clone(), terms));
                 None
             }
-            // It is signed: whoever hands it on says nothing of his own.
+            // An acceptance is signed, so it does not matter which node delivered it.
             Body::Accepted(acceptance) => {
                 self.count(part, |campaign, terms| {
                     campaign.add_accepted((**acceptance).clone(), part.cluster_name, terms);
@@ -110,7 +110,7 @@ impl Agreement {
                 self.count_servers(nack, part);
                 None
             }
-            // Knowledge is taken in by [`Self::learn`], and a look is none of the agreement's.
+            // [`Self::learn`] handles replicated state, and the no-data check is not part of Paxos.
             Body::Known(_) | Body::Answer(_) | Body::Look(_) | Body::Blank(_) | Body::NotBlank(_) => None,
             Body::Ask(number) => {
                 Some(Body::Answer(Box::new(Answer { number: *number, knowledge: self.knowledge().clone() })))
@@ -127,8 +127,8 @@ impl Agreement {
         }
     }
 
-    /// Counts the servers that one which refused a ballot counts. If there are too many, the ballot ends; if not, it is asked
-    /// again with them among those that are counted.
+    /// Adds the servers listed in a `Nack` to the ballot's participant set. The ballot ends if the set exceeds the
+    /// server limit; otherwise the request is retried with the larger set.
     fn count_servers(&mut self, nack: &Nack, part: &Participation<'_>) {
         let is_of_it = self.campaign.as_ref().is_some_and(|campaign| campaign.ballot() == nack.ballot);
         if let Some(counted) = nack.counted.as_ref().filter(|_| is_of_it) {
@@ -136,7 +136,7 @@ impl Agreement {
         }
     }
 
-    /// Counts in the ballot whom this server has come to count since it began.
+    /// Adds the servers that this node has discovered since the ballot began to its participant set.
     fn count_own(&mut self, part: &Participation<'_>) {
         self.count_in_ballot(part.counted, part);
     }
@@ -150,14 +150,15 @@ impl Agreement {
         }
     }
 
-    /// True if another node says that it knows what is news here, or a later word of this node itself.
+    /// Returns true if a peer's state has entries that this node lacks, including a newer version of this node's own
+    /// report.
     pub(super) fn would_learn(&self, theirs: &Knowledge, name: &ClusterName, words: Words) -> bool {
         let is_later = theirs.reports.get(&self.me()).is_some_and(|mine| self.record.has_lost(mine));
         let is_missed = self.record.missed(theirs, name).is_some();
         is_later || is_missed || self.record.knowledge.clone().merge(theirs, name, self.me(), words)
     }
 
-    /// Takes in what another node knows; returns true if that was news.
+    /// Merges a peer's replicated state, and returns true if it contained anything new.
     pub(super) fn learn(&mut self, theirs: &Knowledge, name: &ClusterName, words: Words) -> bool {
         let me = self.me();
         let mut news = self.record.knowledge.merge(theirs, name, me, words);
@@ -165,12 +166,12 @@ impl Agreement {
             self.record.knowledge.foundings.insert(founding.id(), founding.clone());
             news = true;
         }
-        // Others remember a later word of this node than it does itself: its record went back in time.
+        // The peer has a report from this node that the record lacks, so the record was rolled back.
         if let Some(mine) = theirs.reports.get(&me).filter(|report| report.is_sound())
             && self.record.has_lost(mine)
         {
             let mut content = self.record.own_report().cloned().unwrap_or_default();
-            // A founder's acceptance is for ever.
+            // Accepting an override is irrevocable, so restore those acceptances.
             let accepted = mine.consents.iter().filter(|(_, consent)| **consent == Consent::Accepted);
             content.consents.extend(accepted.map(|(id, consent)| (*id, consent.clone())));
             if let Some(remembered) = &mine.holds {
@@ -180,7 +181,7 @@ impl Agreement {
             self.record.store_report(name, report, |origin| origin.is_local = false);
             news = true;
         }
-        // An operator took this node for gone: a report of another number shows that it is not.
+        // An operator has forgotten this node. A report with a new sequence number shows that it is alive.
         if self.knowledge().is_forgotten(me) {
             let report = self.record.own_report().cloned().unwrap_or_default();
             let report = Report { number: report.number + 1, ..report };
@@ -190,30 +191,31 @@ impl Agreement {
         news
     }
 
-    /// Takes back that a node was forgotten.
+    /// Removes all `forget` directives for the node.
     pub(super) fn remember(&mut self, id: NodeId) {
         self.record.knowledge.remember(id);
     }
 
-    /// Changes the report of this node about its server.
+    /// Applies `change` to this node's report about its local server.
     pub(super) fn report(&mut self, change: impl FnOnce(&mut Report)) {
         self.record.report(change);
         self.drop_campaign_if_overtaken();
     }
 
-    /// Replaces this node's report, and changes the origin in it.
+    /// Replaces this node's report, and applies `change` to the migration details in it.
     pub(super) fn store_report(&mut self, report: Report, change: impl FnOnce(&mut Origin)) {
         if let Some(name) = self.record.cluster_name.clone() {
             self.record.store_report(&name, report, change);
         }
     }
 
-    /// Changes the notes about the server in this cluster.
+    /// Applies `change` to the local server's start history in this cluster.
     pub(super) fn note(&mut self, cluster_id: ClusterId, change: impl FnOnce(&mut Notes)) {
         change(self.record.notes_mut(cluster_id));
     }
 
-    /// Notes the cluster, if there is one, of which a list of voters names this node: its founders, or the server's own list.
+    /// Records in the start history that this node is a voter of `cluster`, by the initial configuration or a reported
+    /// list. Does nothing for `None`.
     pub(super) fn note_named(&mut self, cluster: Option<&Cluster>) {
         if let Some(cluster) = cluster {
             let notes = self.record.notes_mut(cluster.id);
@@ -222,8 +224,8 @@ impl Agreement {
         }
     }
 
-    /// Weighs the operators' foundings of which this node is a founder and that it has not accepted; returns true if it has more to
-    /// say of one. `server` is what the look into its server has shown.
+    /// Evaluates the overrides that name this node as a founder and that it has not accepted yet, given the local
+    /// `server`'s state. Returns true if any reply has changed.
     pub(super) fn weigh_offers(&mut self, server: ServerSeen) -> bool {
         let offers: Vec<Offer> = offer::offers(self.knowledge()).collect();
         let mut news = false;
@@ -238,7 +240,7 @@ impl Agreement {
         news
     }
 
-    /// Keeps an operator's word.
+    /// Signs and stores an operator directive issued at this node.
     pub(super) fn speak(&mut self, said: Said, by: Speaker) {
         let Some(name) = &self.record.cluster_name else { return };
         let (key, me) = (&self.record.key, self.record.key.id());
@@ -252,7 +254,8 @@ impl Agreement {
         self.drop_campaign_if_overtaken();
     }
 
-    /// Ends the ballot if its own proposer promised a higher one or knows a cluster.
+    /// Ends this node's ballot if the node has promised a higher one, knows an active cluster or has accepted an
+    /// override.
     fn drop_campaign_if_overtaken(&mut self) {
         let promised = self.record.promised;
         let known =
@@ -260,7 +263,8 @@ impl Agreement {
         self.campaign.take_if(|campaign| known || promised > Some(campaign.ballot()));
     }
 
-    /// Takes in a doubt about the record: unless a founding is known here, this node votes no more, for as long as it has its key.
+    /// Marks the record as copied or rolled back, which stops this node from voting until it gets a new key. Has no
+    /// effect if an active cluster's initial configuration is already known.
     pub(super) fn doubt(&mut self, doubt: Doubt) {
         let is_founded = self.record.standing().clusters.values().any(|claimed| claimed.founding.is_some());
         if !is_founded {
@@ -269,13 +273,13 @@ impl Agreement {
         }
     }
 
-    /// Ends the ballot without a founding.
+    /// Abandons the current ballot.
     pub(super) fn abandon(&mut self) {
         self.campaign = None;
     }
 
-    /// Starts a new ballot above everything promised here and above `seen`. The own promise is given first, and
-    /// recorded, so that no ballot is ever run twice.
+    /// Starts a ballot with a round above both the last promise and `seen`. The node first records its own promise, so
+    /// that it never runs the same ballot twice.
     pub(super) fn begin(&mut self, seen: u64, part: &Participation<'_>) -> Option<Ballot> {
         let terms = part.terms.ok()?;
         let promised = self.record.promised.map_or(0, |promised| promised.round);
@@ -292,7 +296,8 @@ impl Agreement {
         Some(ballot)
     }
 
-    /// Goes into the second phase, if the promises suffice, and accepts here what it asks others to accept.
+    /// Enters phase 2 if there are enough promises, and casts this node's own accept vote. Returns true if phase 2 was
+    /// entered.
     pub(super) fn propose(
         &mut self,
         part: &Participation<'_>,
@@ -333,7 +338,7 @@ impl Agreement {
         }
     }
 
-    /// Records the founding, once enough servers have accepted it.
+    /// Stores the initial configuration once enough servers have accepted it, and returns the updated replicated state.
     pub(super) fn conclude(&mut self, part: &Participation<'_>) -> Option<&Knowledge> {
         let terms = part.terms.ok()?;
         self.count_own(part);
@@ -342,14 +347,14 @@ impl Agreement {
         Some(self.knowledge())
     }
 
-    /// Keeps a founding.
+    /// Stores a certified initial configuration and ends the current ballot.
     pub(super) fn found(&mut self, certificate: Certificate) {
         self.record.knowledge.foundings.insert(certificate.id(), certificate);
         self.campaign = None;
     }
 }
 
-/// The inside of the agreement, for the mutants of the checker.
+/// Test-only access that lets the model checker inject rule violations.
 #[cfg(test)]
 impl Agreement {
     pub(super) fn record_mut(&mut self) -> &mut FoundingRecord {

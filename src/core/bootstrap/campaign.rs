@@ -1,4 +1,4 @@
-//! One ballot as its proposer sees it. It lives in memory only: after a restart there is a new ballot or none.
+//! Holds the proposer's state for one Paxos ballot. It is not persisted, so a ballot never continues after a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,17 +15,18 @@ use crate::{
     signing::Signed,
 };
 
-/// The promises that count, by the acceptor that made them.
+/// The valid promises received, keyed by acceptor.
 pub(super) type Promises = BTreeMap<NodeId, Promise>;
 
-/// One ballot of this node.
+/// The state of a ballot that this node is running.
 ///
-/// *Strict*, a founding needs all its founders in both phases, so that two foundings can never share a member, however
-/// many servers there are. *Relaxed*, any quorum will do, which is safe while any two quorums share a server.
+/// A *strict* ballot needs every proposed founder in both phases, so two chosen configurations can never share a
+/// member, however many servers exist. A *relaxed* ballot needs only a quorum, which is safe as long as any two quorums
+/// overlap.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Campaign {
     ballot: Ballot,
-    /// The servers that count, by this node and by those that answered it.
+    /// The possible participants, as counted by this node and by the acceptors that responded.
     counted: Counted,
     is_relaxed: bool,
     phase: BallotPhase,
@@ -34,9 +35,9 @@ pub(super) struct Campaign {
 /// The phase of a ballot.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum BallotPhase {
-    /// Gathering promises.
+    /// Phase 1: collecting promises.
     Preparing(Promises),
-    /// Gathering accepts of a founding, which is fixed for this ballot for ever.
+    /// Phase 2: collecting accepts for a configuration, which can no longer change in this ballot.
     Accepting { founding: Founding, accepted: BTreeMap<NodeId, Signed<Acceptance>> },
 }
 
@@ -45,7 +46,7 @@ impl Campaign {
         Self { ballot, counted, is_relaxed: false, phase: BallotPhase::Preparing(Promises::new()) }
     }
 
-    /// Counts what a server that answered counts, and asks with that from now on.
+    /// Adds servers to the ballot's participant set, which later requests carry, and returns the merged set.
     pub(super) fn count(&mut self, counted: &Counted) -> &Counted {
         self.counted.add(counted);
         &self.counted
@@ -65,12 +66,12 @@ impl Campaign {
         self.is_relaxed = true;
     }
 
-    /// The first phase's question.
+    /// Builds the phase 1 request.
     pub(super) fn prepare(&self, terms: &Terms) -> Prepare {
         Prepare { ballot: self.ballot, terms: terms.clone(), counted: self.counted.clone() }
     }
 
-    /// The second phase's question; `None` in the first phase.
+    /// Builds the phase 2 request, or returns `None` during phase 1.
     pub(super) fn accept(&self, terms: &Terms) -> Option<Accept> {
         match &self.phase {
             BallotPhase::Preparing(_) => None,
@@ -81,7 +82,7 @@ impl Campaign {
         }
     }
 
-    /// The question of the current phase.
+    /// Builds the request for the current phase.
     pub(super) fn question(&self, terms: &Terms) -> Body {
         match self.accept(terms) {
             Some(accept) => Body::Accept(Box::new(accept)),
@@ -89,7 +90,7 @@ impl Campaign {
         }
     }
 
-    /// Counts a promise of this ballot; one that comes after the founding was fixed changes nothing.
+    /// Records a valid promise for this ballot. Promises that arrive after phase 1 are ignored.
     pub(super) fn add_promise(&mut self, from: NodeId, promise: Promise, terms: &Terms) {
         if let BallotPhase::Preparing(promises) = &mut self.phase
             && promise.ballot == self.ballot
@@ -100,7 +101,7 @@ impl Campaign {
         }
     }
 
-    /// Counts an accept of this ballot.
+    /// Records a signed acceptance if it matches this ballot and its configuration.
     pub(super) fn add_accepted(
         &mut self,
         acceptance: Signed<Acceptance>,
@@ -119,7 +120,7 @@ impl Campaign {
         }
     }
 
-    /// True if this server has answered in the current phase.
+    /// Returns true if the server `id` has promised (in phase 1) or accepted (in phase 2).
     pub(super) fn has_answered(&self, id: NodeId) -> bool {
         match &self.phase {
             BallotPhase::Preparing(promises) => promises.contains_key(&id),
@@ -127,8 +128,8 @@ impl Campaign {
         }
     }
 
-    /// The servers that the ballot asks now and that have not answered: of the `alive` ones those that count, and the
-    /// founders that it needs, alive or not.
+    /// Returns the servers whose response to the current phase is outstanding: the eligible ones among `alive`, and all
+    /// required founders, alive or not.
     pub(super) fn unanswered(&self, terms: &Terms, alive: impl Iterator<Item = NodeId>) -> BTreeSet<NodeId> {
         let asked = |id: &NodeId| {
             terms.counts(*id) && (matches!(self.phase, BallotPhase::Preparing(_)) || self.asks_to_accept(*id))
@@ -138,8 +139,8 @@ impl Campaign {
         targets.filter(|id| *id != self.ballot.node && !self.has_answered(*id)).collect()
     }
 
-    /// The founders without which the ballot goes on only relaxed. None before a quorum has promised: without one it
-    /// goes on in no way.
+    /// Returns the founders that have not responded and that a strict ballot needs. Empty until a quorum has promised,
+    /// because relaxing the ballot would not help before then.
     pub(super) fn missing_founders(&self, terms: &Terms) -> BTreeSet<NodeId> {
         let needed: BTreeSet<NodeId> = match &self.phase {
             BallotPhase::Preparing(_) if !self.can_propose(terms) => BTreeSet::new(),
@@ -153,15 +154,15 @@ impl Campaign {
         needed.into_iter().filter(|id| !self.has_answered(*id)).collect()
     }
 
-    /// True if a quorum has promised and no founding is fixed yet.
+    /// Returns true if the ballot is in phase 1 and a quorum has promised.
     pub(super) fn can_propose(&self, terms: &Terms) -> bool {
         matches!(&self.phase, BallotPhase::Preparing(promises) if promises.len() >= terms.quorum())
     }
 
-    /// Fixes the founding, if the promises suffice; returns true in that case.
+    /// Selects the configuration and enters phase 2 if there are enough promises. Returns true if it did.
     ///
-    /// The founding is the accepted one of the highest ballot among **all** promises that came. Only if there is none,
-    /// `choose` composes a new one from the servers that promised.
+    /// As Paxos requires, it proposes the accepted configuration with the highest ballot among **all** promises
+    /// received. Only if there is none does `choose` compose a new one from the servers that promised.
     pub(super) fn propose(
         &mut self,
         cluster_name: &ClusterName,
@@ -187,7 +188,7 @@ impl Campaign {
         true
     }
 
-    /// True if `id` is to be asked to accept: in a strict ballot, only founders are.
+    /// Returns true if the server `id` should be sent an `Accept`. A strict ballot asks only the founders.
     pub(super) fn asks_to_accept(&self, id: NodeId) -> bool {
         match &self.phase {
             BallotPhase::Preparing(_) => false,
@@ -195,7 +196,7 @@ impl Campaign {
         }
     }
 
-    /// The founding with its proof, once enough servers have accepted it.
+    /// Returns the certificate for the configuration once enough servers have accepted it.
     pub(super) fn chosen(&self, terms: &Terms) -> Option<Certificate> {
         let BallotPhase::Accepting { founding, accepted } = &self.phase else {
             return None;
@@ -208,7 +209,8 @@ impl Campaign {
     }
 }
 
-/// The inside of a ballot, for the checker: it asks whether a set of accepts is enough, and its mutants break rules.
+/// Test-only access for the model checker, which tests whether a set of accepts is sufficient and injects rule
+/// violations.
 #[cfg(test)]
 impl Campaign {
     pub(super) fn accepting(
@@ -237,12 +239,13 @@ impl Campaign {
     }
 }
 
-/// True if the answer of `from` counts: it is named, or among those that are counted.
+/// Returns true if a vote from `from` is valid: it is named in `--founders` or, with `--bootstrap-expect`, is a counted
+/// participant.
 fn is_counted(terms: &Terms, counted: &Counted, from: NodeId) -> bool {
     terms.counts(from) && (terms.most_servers().is_none() || counted.ids.contains_key(&from))
 }
 
-/// The accepted founding of the highest ballot.
+/// Returns the previously accepted configuration with the highest ballot among the promises.
 fn latest(promises: &Promises) -> Option<&AcceptedBefore> {
     promises.values().filter_map(|promise| promise.accepted.as_ref()).max_by_key(|accepted| accepted.ballot)
 }

@@ -1,6 +1,6 @@
-//! The encoding of the names of `node` in messages: ids as sixteen bytes, the rest as text.
+//! Provides CBOR codecs for the types in `node`. Node ids are encoded as 16 bytes, and names and addresses as text.
 
-/// A node id as a byte string.
+/// Encodes a node id as a byte string.
 pub(crate) mod node_id {
     use minicbor::{Decoder, Encoder};
 
@@ -20,7 +20,7 @@ pub(crate) mod node_id {
     }
 }
 
-/// An epoch as a number.
+/// Encodes an epoch as an unsigned integer.
 pub(super) mod epoch {
     use minicbor::{Decoder, Encoder};
 
@@ -39,7 +39,7 @@ pub(super) mod epoch {
     }
 }
 
-/// A node id that may be missing.
+/// Encodes an optional node id, with null for `None`.
 pub(super) mod maybe_node_id {
     use minicbor::{Decoder, Encoder, data::Type};
 
@@ -68,7 +68,7 @@ pub(super) mod maybe_node_id {
     }
 }
 
-/// Values that print and parse as text: names and addresses.
+/// Encodes names and addresses as text, using `Display` and `FromStr`.
 pub(super) mod text {
     use std::{error::Error, fmt::Display, str::FromStr};
 
@@ -90,7 +90,7 @@ pub(super) mod text {
     }
 }
 
-/// The id of a server as text.
+/// Encodes a server id as text.
 pub(super) mod server_id {
     use minicbor::{Decoder, Encoder};
 
@@ -109,7 +109,7 @@ pub(super) mod server_id {
     }
 }
 
-/// Endpoints as a map of text to text.
+/// Encodes endpoints as a map from name to address.
 pub(super) mod endpoints {
     use minicbor::{Decoder, Encoder};
 

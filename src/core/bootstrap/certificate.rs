@@ -1,4 +1,5 @@
-//! The proof that servers agreed on a founding: it needs no trust in the node that shows it.
+//! Defines the certificate that proves that a quorum accepted an initial configuration. It can be verified without
+//! trusting the node that presents it.
 
 use std::{collections::BTreeSet, ops::Deref};
 
@@ -11,17 +12,17 @@ use crate::{
     signing::{Domain, NodeKey, Signed, Statement},
 };
 
-/// The acceptance of a founding: its signer accepted it in this ballot, on these terms.
+/// A Paxos accept vote: the signer accepted an initial configuration in this ballot, with these bootstrap settings.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(map)]
 pub struct Acceptance {
-    /// The ballot in which it was accepted, which may be later than the one in which it was proposed first.
+    /// The ballot in which the configuration was accepted. It may be later than the ballot that first proposed it.
     #[n(0)]
     pub ballot: Ballot,
-    /// The terms of that ballot.
+    /// The `--bootstrap-expect` or `--founders` setting of that ballot.
     #[n(1)]
     pub terms: Terms,
-    /// All 256 bits of the founding's digest.
+    /// The full 256-bit digest of the configuration.
     #[cbor(n(2), with = "minicbor::bytes")]
     pub digest: [u8; 32],
 }
@@ -31,7 +32,7 @@ impl Statement for Acceptance {
 }
 
 impl Acceptance {
-    /// The signed acceptance of a founding.
+    /// Creates and signs an acceptance of an initial configuration.
     pub(super) fn sign(
         key: &NodeKey,
         name: &ClusterName,
@@ -43,12 +44,13 @@ impl Acceptance {
     }
 }
 
-/// A founding, and the acceptances of as many servers as its terms ask for, all of one ballot. There is none without them.
+/// An initial configuration with signed acceptances from a quorum, all in the same ballot. It is validated on
+/// construction. An operator override needs only the signature of the node where it was issued.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Claimed", into = "Claimed")]
 pub struct Certificate(Claimed);
 
-/// A founding and acceptances that nobody has compared.
+/// The content of a certificate before validation.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
@@ -59,28 +61,28 @@ struct Claimed {
     acceptances: Vec<Signed<Acceptance>>,
 }
 
-/// A founding that is not proven.
+/// The reason why a certificate is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unproven {
-    /// Nobody has accepted it.
+    /// There are no acceptances.
     #[error("nobody has signed that he accepted it")]
     Nobody,
-    /// Acceptances of one founding in several ballots prove nothing.
+    /// The acceptances are not all for this configuration, with the same ballot and settings.
     #[error("its acceptances are not all of one ballot, on the same terms, of this very founding")]
     Mixed,
-    /// The founding is not what its id says, or does not fit its terms.
+    /// The configuration does not match its id or its bootstrap settings.
     #[error("its id is not the digest of it, or it does not fit the terms on which it was accepted")]
     NotGenuine,
-    /// Too few servers that count have accepted it.
+    /// Too few eligible servers accepted the configuration. The fields are the actual and the required number.
     #[error("too few servers have accepted it: {0} of {1}")]
     TooFew(usize, usize),
 }
 
 impl Certificate {
-    /// The proof of a founding.
+    /// Builds a certificate from a configuration and its acceptances.
     ///
     /// # Errors
-    /// The acceptances do not prove it.
+    /// Fails if the acceptances do not prove that the configuration was chosen.
     pub(super) fn new(
         founding: Founding,
         acceptances: impl IntoIterator<Item = Signed<Acceptance>>,
@@ -88,23 +90,23 @@ impl Certificate {
         Claimed { founding, acceptances: acceptances.into_iter().collect() }.try_into()
     }
 
-    /// The acceptances, each by another server.
+    /// Returns the signed acceptances.
     pub fn acceptances(&self) -> &[Signed<Acceptance>] {
         &self.0.acceptances
     }
 
-    /// The name of the cluster.
+    /// Returns the cluster name.
     pub fn cluster(&self) -> &ClusterName {
         self.0.acceptances[0].cluster()
     }
 
-    /// The ballot in which it was accepted, and its terms.
+    /// Returns the ballot in which the configuration was accepted, and that ballot's bootstrap settings.
     pub fn terms(&self) -> (Ballot, &Terms) {
         let first = &self.0.acceptances[0];
         (first.ballot, &first.terms)
     }
 
-    /// The founding that is proven.
+    /// Returns the certified initial configuration.
     pub fn founding(&self) -> &Founding {
         &self.0.founding
     }
@@ -135,7 +137,7 @@ impl TryFrom<Claimed> for Certificate {
         }
         let signers: BTreeSet<NodeId> = acceptances.iter().map(Signed::signer).collect();
         let counted = signers.iter().filter(|id| first.terms.counts(**id)).count();
-        // An operator's founding is his word at the node of its ballot.
+        // An override needs only the signature of the node where the operator issued it.
         let (count, enough) = match founding.operator() {
             Some(_) => (usize::from(signers.contains(&founding.ballot().node)), 1),
             None => (counted, first.terms.quorum()),
@@ -204,7 +206,8 @@ mod tests {
         assert_eq!(serde_json::from_str::<Certificate>(&json).unwrap(), certificate);
     }
 
-    /// Acceptances over several ballots are among them: in the model, two foundings each had enough of those.
+    /// This includes acceptances from different ballots: the model checker shows that two configurations can each
+    /// collect a quorum of those.
     #[test]
     fn other_acceptances_prove_nothing() {
         let (founding, other) = (founding(3), founding(2));

@@ -1,95 +1,96 @@
-//! The configuration of the founding.
+//! Defines the configuration and timeouts of the bootstrap protocol.
 
 use std::{net::SocketAddr, time::Duration};
 
 use super::{founding::ClusterId, knowledge::Words, terms::Terms};
 use crate::node::{ClusterName, Endpoints, NodeName, Role};
 
-/// The configuration of one agent's part in the founding.
+/// The bootstrap configuration of one agent.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The cluster to found or to join.
+    /// Name of the cluster to bootstrap or join.
     pub cluster_name: ClusterName,
-    /// Observers neither found nor vote.
+    /// Server or observer. Observers are never founders and do not vote.
     pub role: Role,
     /// This node's name.
     pub name: NodeName,
-    /// Address at which this agent gossips.
+    /// This agent's gossip address.
     pub addr: SocketAddr,
-    /// Addresses of the server beside it.
+    /// The local server's endpoints.
     pub endpoints: Endpoints,
     /// Zone of this node, such as a data centre; founders are spread over zones.
     pub zone: Option<String>,
-    /// Number or names of the founders; `None` if this agent never founds.
+    /// The expected number or ids of the founders; `None` if this agent never bootstraps a cluster.
     pub terms: Option<Terms>,
-    /// Permission to found.
+    /// Whether this agent may bootstrap a cluster or only join one.
     pub admission: Admission,
-    /// The way of a new server of the kind that runs here among the members.
+    /// How this kind of server is added to an existing cluster.
     pub entry: Entry,
     /// Treatment of a seed that does not answer.
     pub seed_gate: SeedGate,
-    /// Set if only holders of a group key reach this agent: words of operators then count everywhere.
+    /// Whether operator directives from other nodes are trusted, which requires a gossip encryption key.
     pub words: Words,
-    /// The waits around a ballot.
+    /// The timeouts and backoff for ballots.
     pub timing: BallotTiming,
 }
 
-/// Permission to found a cluster or to join one.
+/// Whether an agent may bootstrap a new cluster or only join an existing one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// Found a cluster, or join the one that is found.
+    /// Bootstrap a cluster, or join one that already exists.
     Found,
-    /// `--join-only`: join a cluster that others found.
+    /// `--join-only`: only join a cluster that other servers bootstrapped.
     JoinOnly,
-    /// `--cluster-id`: join this one or nothing.
+    /// `--cluster-id`: only join the cluster with this id.
     Only(ClusterId),
 }
 
-/// The way of a new server among the members of a cluster that exists.
+/// The way in which a new server is added to an existing cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Entry {
-    /// It is started, and whoever runs it sees to its place.
+    /// The server is started immediately, and its operator or the server itself arranges its membership.
     Free,
-    /// It is put on the list of members first, and started then.
+    /// The leader's agent adds the server to the cluster configuration before it is started.
     Admitted,
-    /// It is let in first, and puts itself on the list while it starts.
+    /// The server waits for permission to start, then adds itself to the cluster.
     ByItself,
 }
 
-/// Condition for passing over an address that a provider lists.
+/// The policy for seed addresses that do not answer before a bootstrap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SeedGate {
-    /// The seed has been silent for the patience.
+    /// Proceed without a seed once it has been unresponsive for the `patience` timeout.
     Patient,
-    /// None: each must have answered.
+    /// Wait until every seed has answered.
     Strict,
 }
 
-/// The waits around a ballot.
+/// The timeouts and backoff for Paxos ballots.
 ///
-/// Messages of the founding travel over streams, one stream each, and an answer is a message of its own. So a question
-/// and its answer take three round trips (connection and message, each way: `2 × 1.5`), and a ballot takes six, beside
-/// what the disks take.
+/// Each bootstrap message uses its own TCP connection, and a response is a separate message. A request and its response
+/// therefore take three round trips (connection and message, each way: `2 × 1.5`), and a ballot takes six, plus disk
+/// time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BallotTiming {
-    /// Time for which the view must be unchanged before a ballot: longer than the last of a group that starts together
-    /// is behind the first in gossip.
+    /// Time for which the set of eligible servers must be stable before a ballot. It must exceed the time that gossip
+    /// takes to discover all servers that start together.
     pub settle: Duration,
-    /// Silence of a founder after which any quorum completes the ballot.
+    /// Timeout for an unresponsive founder, after which any quorum may complete the ballot.
     pub patience: Duration,
-    /// Interval at which an unanswered question is asked again: longer than its answer takes. As long, a ballot waits
-    /// for the promises of the others once a quorum has promised.
+    /// Interval between resends of an unanswered request, which must exceed the response time. It is also how long a
+    /// ballot waits for further promises once it has a quorum.
     pub retry: Duration,
-    /// Shortest wait before a ballot that is not the first: longer than a ballot, so as not to overtake one that runs.
+    /// Minimum backoff before any ballot but the first. It exceeds the duration of a ballot, so that a running one is
+    /// not pre-empted.
     pub wait_min: Duration,
-    /// Longest wait before a ballot.
+    /// Maximum backoff before a ballot.
     pub wait_max: Duration,
 }
 
 impl BallotTiming {
-    /// One data centre: nodes answer within a few milliseconds, so that a ballot is over within a fraction of the half
-    /// second of `wait_min`, and ten seconds outlast a restart of an agent. If a disk takes 2 s for a sync, and so 4 s
-    /// for a vote, a ballot takes 8 s to 16 s: after some that were overtaken, the next waits long enough for one.
+    /// Timing for one data centre. Nodes respond within milliseconds, so a ballot takes a fraction of `wait_min`, and
+    /// the ten seconds of `patience` outlast an agent restart. If a disk takes 2 s per sync, and so 4 s per vote, a
+    /// ballot takes 8 s to 16 s; after a few pre-empted ballots, the backoff grows long enough for one to finish.
     pub const LAN: Self = Self {
         settle: Duration::from_secs(1),
         patience: Duration::from_secs(10),
@@ -98,19 +99,19 @@ impl BallotTiming {
         wait_max: Duration::from_secs(30),
     };
 
-    /// One host: the same. Most of a ballot is the disk's time, and the disk is no faster there than elsewhere.
+    /// Timing for a single host. It equals the LAN timing, because disk writes dominate a ballot's duration.
     pub const LOCAL: Self = Self::LAN;
 
-    /// Several data centres: round trips up to 300 ms and loss on the way, as in the gossip of this profile.
+    /// Timing for several data centres, with round trips of up to 300 ms and packet loss, as in the WAN gossip profile.
     ///
-    /// * `retry`: an answer takes three round trips, 0.9 s, and 0.5 s more if a segment is lost (TCP sends it again
-    ///   after the round trip and 200 ms).
-    /// * `wait_min`: a ballot takes two such answers, 1.8 s, or 2.8 s with a lost segment in each.
-    /// * `wait_max`: a ballot on the slow disks of [`Self::LAN`] takes 10 s to 19 s here, a fifth longer.
-    /// * `settle`: the first dial of a node that joins waits up to 1 s, its exchange takes 0.6 s, and three rounds of
-    ///   gossip, each of a period of 300 ms and half a round trip, pass the news on in 1.4 s.
-    /// * `patience`: the restart that [`Self::LAN`] outlasts, and the 10 s in which gossip finds a silent member failed
-    ///   (a probe period of 2 s and a suspicion of 8 s).
+    /// * `retry`: a response takes three round trips, 0.9 s, plus 0.5 s if a segment is lost (TCP retransmits after the
+    ///   round trip plus 200 ms).
+    /// * `wait_min`: a ballot needs two responses, so 1.8 s, or 2.8 s with a lost segment in each.
+    /// * `wait_max`: with the slow disks described for [`Self::LAN`], a ballot takes 10 s to 19 s here, a fifth longer.
+    /// * `settle`: a joining node waits up to 1 s before its first connection, and its state exchange takes 0.6 s.
+    ///   Three gossip rounds, each a 300 ms period plus half a round trip, then spread the news in 1.4 s.
+    /// * `patience`: the agent restart that [`Self::LAN`] allows for, plus the 10 s that gossip takes to declare an
+    ///   unresponsive member failed (a 2 s probe period and an 8 s suspicion timeout).
     pub const WAN: Self = Self {
         settle: Duration::from_secs(3),
         patience: Duration::from_secs(20),

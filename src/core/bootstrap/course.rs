@@ -1,4 +1,4 @@
-//! The course of an input: what follows from it in the record, in messages and in the decision.
+//! Processes the bootstrap state machine's inputs: updates the record, queues messages and recomputes the decision.
 
 use std::{collections::BTreeSet, time::Instant};
 
@@ -39,11 +39,15 @@ impl Bootstrap {
         self.situation.set_protocols(protocols);
     }
 
-    /// Proposes to found with exactly these servers, under a new cluster id that names all that is known here. It takes effect once
-    /// each of them has accepted it, at these and where the server is blank and was told nothing; elsewhere it is a rival.
+    /// Proposes an override: a new cluster with exactly these founders, which replaces all clusters known to this node.
+    /// Returns the new cluster id.
+    ///
+    /// The override takes effect once every founder has accepted it. It then applies to the founders, and to nodes
+    /// whose server has no data and was never told to start. Other nodes see it as a rival cluster.
     ///
     /// # Errors
-    /// Something is established here, the server here is a founder's and has begun, or a founder is unknown.
+    /// Fails if a cluster is established, the local server is a named founder and has been started, or a founder is
+    /// unknown.
     pub fn override_founders(
         &mut self,
         founders: &BTreeSet<NodeId>,
@@ -90,7 +94,8 @@ impl Bootstrap {
         self.finish_input(now);
     }
 
-    /// Like [`Self::server_attests`], but records a `bootstrap` response to a heartbeat, unless that would use up a completed look.
+    /// Like [`Self::server_attests`], but also records a `bootstrap` response to a periodic report, unless that would
+    /// consume a successful check that no founder has data.
     pub(crate) fn server_reports(&mut self, report: ServerReport, now: Instant) {
         let may_initialise = !report.once && !report.has_state;
         self.server_attests(report, now);
@@ -99,7 +104,7 @@ impl Bootstrap {
         }
     }
 
-    /// Takes back what the server here has reported about its group.
+    /// Retracts the local server's report of its cluster and voters.
     pub fn retract(&mut self, now: Instant) {
         self.agreement.report(|own| own.group = None);
         progress::retract_rival(&mut self.agreement);
@@ -108,7 +113,8 @@ impl Bootstrap {
         self.finish_input(now);
     }
 
-    /// Hears what another node is said to know. If that is news the node itself is asked, because only its answer counts.
+    /// Handles an unsolicited push of a peer's replicated state. If it has new entries, requests the state from that
+    /// peer, because only a response to a request is trusted.
     pub(super) fn hear_of(&mut self, from: NodeId, theirs: &Knowledge) {
         let Config { cluster_name, words, .. } = self.situation.config();
         if self.agreement.would_learn(theirs, cluster_name, *words) {
@@ -116,8 +122,9 @@ impl Bootstrap {
         }
     }
 
-    /// Takes in the answer of a node that was asked, which nobody can give who does not hear what is sent to that node. Whoever
-    /// said something first has told it to all: others tell it on only to those who still do not know it after a while.
+    /// Merges a peer's response to a state request. Only a host that received the request can know its random number.
+    /// The author of a change has already broadcast it, so this node forwards it only to peers that still lack it after
+    /// a delay.
     pub(super) fn take_answer(&mut self, from: NodeId, answer: &Answer, now: Instant) {
         let Config { cluster_name, words, .. } = self.situation.config();
         if !self.pace.take_answer(from, answer.number) {
@@ -133,7 +140,7 @@ impl Bootstrap {
         self.situation.config()
     }
 
-    /// Asks a node for what it knows.
+    /// Requests a peer's replicated state.
     fn ask(&mut self, id: NodeId) {
         let number = self.pace.number_question(id);
         self.outbox.push(id, Body::Ask(number));
@@ -165,7 +172,7 @@ impl Bootstrap {
             generation: before.map(|before| before.generation).unwrap_or_default(),
             highest_number: before.and_then(|before| before.highest_number).max(report.highest_number),
         };
-        // It travels in the reports of the servers that it keeps.
+        // A voter list generation set by an operator propagates through the reports of the voters that it retains.
         let kept = standing.generation(reported, record.node_id(), &is_alive).unwrap_or_default();
         group.generation = group.generation.max(kept);
         if report.adopt && standing.clusters.contains_key(&reported) {
@@ -181,7 +188,7 @@ impl Bootstrap {
         }
         let group = progress::keep_voters(group, record);
         self.situation.set_recovers(None);
-        // A server that was told to initialise, and reports its group, has done so.
+        // A server that was told to initialise and now reports its cluster must have been started.
         if record.notes_of(reported).is_some_and(Notes::is_own) {
             self.note_begun(reported, false);
         }
@@ -191,8 +198,8 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Takes in another node's word about the place of the server here among the members. It counts only from an agent of the
-    /// cluster's founders and voters.
+    /// Handles an admission status for the local server. It is accepted only from the agent of one of the cluster's
+    /// founders or voters.
     pub fn hear_admittance(&mut self, from: NodeId, word: Admittance, now: Instant) {
         let is_of = |cluster: &&Cluster| cluster.id == word.cluster_id;
         let named = self.outcome.cluster.as_ref().filter(is_of);
@@ -203,11 +210,11 @@ impl Bootstrap {
         }
     }
 
-    /// Takes in an operator's word that the server here is the only voter from now on: reports from before count no more, and it is told
-    /// to come up alone until it has reported that it does.
+    /// Makes the local server the cluster's only voter, on an operator's command. Earlier voter lists are superseded,
+    /// and the decision tells the server to recover alone until it reports the cluster again.
     ///
     /// # Errors
-    /// The word of this node on the voters would not count, or no such cluster is known here.
+    /// Fails if this node has no authority over the voter list, or if it belongs to a different cluster.
     pub fn recover(&mut self, cluster_id: ClusterId, now: Instant) -> Result<(), ReportRefused> {
         let report = EstablishedReport {
             cluster_id,
@@ -222,7 +229,7 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Ends every input: news go to other nodes, a ballot is driven, and the decision follows.
+    /// Runs after every input: synchronises with peers, advances the ballot and recomputes the decision.
     pub(super) fn finish_input(&mut self, now: Instant) {
         self.pace.clear_wake();
         departure::remember_the_living(&mut self.agreement, &self.situation);
@@ -230,7 +237,7 @@ impl Bootstrap {
         let standing = self.agreement.record().standing();
         let knowledge = self.agreement.knowledge();
         let mut settled = standing.settled_ids();
-        // One that was forgotten and is there again may give another vote.
+        // A forgotten node that has returned may vote again, so it must still be counted.
         settled.retain(|id| knowledge.retired.contains_key(id) || !self.situation.is_in_view(*id));
         let forgotten = knowledge.forgotten();
         self.situation.discount(&standing.spoken, &settled, &forgotten);
@@ -256,7 +263,7 @@ impl Bootstrap {
         self.decide();
     }
 
-    /// Looks into the server here, and answers the operators' foundings of which this node is a founder.
+    /// Checks the local server's state and replies to the overrides that name this node as a founder.
     fn weigh_offers(&mut self, now: Instant) {
         let server = self.situation.server_seen(now);
         if self.situation.fault().is_none() && self.agreement.weigh_offers(server) {
@@ -293,7 +300,8 @@ impl Bootstrap {
         self.agreement.review_refusal(&self.once_silent, &self.situation.participation());
     }
 
-    /// Looks at the other founders' servers while this one is blank again, and the group does not exist.
+    /// Runs the check that no founder has data. It is needed while the local server has no data despite an earlier
+    /// start, and the cluster is not established.
     fn drive_look(&mut self, now: Instant) {
         match self.target_of_look(now) {
             Some((cluster_id, founders)) => self.look.begin(cluster_id, founders, || self.pace.draw()),
@@ -328,7 +336,8 @@ impl Bootstrap {
         looks.then(|| (cluster.id, self.other_founders().into_iter().collect()))
     }
 
-    /// Answers a founder that looks, and holds the server here if that is about to see all blank.
+    /// Responds to another founder's no-data check, and holds back the local server if that check may be about to
+    /// succeed.
     pub(super) fn answer_look(&mut self, from: NodeId, looked: Looked, now: Instant) {
         let Some(cluster) = &self.outcome.cluster else { return };
         let is_ours = looked.cluster_id == cluster.id && !cluster.established;
@@ -340,7 +349,8 @@ impl Bootstrap {
         self.outbox.push(from, if is_blank { Body::Blank(answer) } else { Body::NotBlank(answer) });
     }
 
-    /// Notes an answer to the look of this node. A founder that looks, too, holds the server here.
+    /// Records a response to this node's no-data check. If the responder is running its own check, holds back the local
+    /// server.
     pub(super) fn note_look(&mut self, from: NodeId, looked: Looked, is_blank: bool, now: Instant) {
         let Some(cluster) = &self.outcome.cluster else { return };
         let is_blank = is_blank && looked.cluster_id == cluster.id;
@@ -350,9 +360,12 @@ impl Bootstrap {
         self.look.note_answer(from, looked.number, is_blank);
     }
 
-    /// Notes that the server here has begun in this cluster: it counts as one with data until it says otherwise. One that joins a
-    /// cluster that is only claimed bears no witness to it until it has attested data: blank servers that were told to join by a
-    /// report that was wrong would otherwise keep it standing for each other.
+    /// Records that the local server has been started in this cluster. It is assumed to have data until it reports
+    /// otherwise.
+    ///
+    /// The exception is a server that joins a cluster known only from reports (`joins_claim`), which must first report
+    /// data itself. Otherwise, empty servers that joined because of a wrong report would keep that cluster active for
+    /// each other.
     pub(super) fn note_begun(&mut self, cluster_id: ClusterId, joins_claim: bool) {
         self.guard.waive(cluster_id);
         let number = self.outcome.decision.group().and_then(|group| group.me.ordinal);
@@ -373,15 +386,15 @@ impl Bootstrap {
         self.guard.restrict(&mut self.outcome, self.outbox.record(), &self.situation);
     }
 
-    /// Keeps an operator's word, and tells it to all.
+    /// Stores an operator directive and broadcasts the updated state.
     pub(super) fn speak(&mut self, said: Said, by: Speaker, now: Instant) {
         self.agreement.speak(said, by);
         self.tell_all();
         self.finish_input(now);
     }
 
-    /// Tells the other nodes what is known here: something was said here first. Whoever has a say in the cluster hears it now, and of
-    /// thousands of others each in its turn.
+    /// Pushes the replicated state to peers after a local change. At most `TOLD_AT_ONCE` peers are contacted, founders
+    /// and voters first; anti-entropy reaches the rest.
     pub(super) fn tell_all(&mut self) {
         let mut others = self.situation.others();
         let cluster = self.outcome.cluster.as_ref();
@@ -390,7 +403,7 @@ impl Bootstrap {
         self.outbox.push_to_all(others, &Body::known(self.agreement.knowledge()));
     }
 
-    /// Tells and asks the nodes that know something else than this one.
+    /// Runs anti-entropy: pushes to and pulls from peers whose state digest differs from this node's.
     fn tell_others(&mut self, now: Instant) {
         let ours = self.agreement.knowledge().digest(self.situation.config().words);
         let differences = Difference::of_all(ours, &self.situation.sightings().nodes);

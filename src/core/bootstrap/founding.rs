@@ -1,4 +1,5 @@
-//! The founding: the agreed set of servers that found the cluster, under an id that is the digest of it.
+//! Defines the initial configuration: the agreed set of servers that bootstrap the cluster. Its digest is the cluster
+//! id.
 
 use std::{collections::BTreeSet, fmt, net::SocketAddr, str::FromStr};
 
@@ -16,8 +17,9 @@ use super::{
 };
 use crate::node::{ClusterName, Endpoints, InvalidName, NodeId, NodeName};
 
-/// The identity of a cluster, printed like a UUID. Of a founding it is the first 128 bits of the SHA-256 over all of
-/// it; of a cluster that existed before its agents it is what its servers report.
+/// A cluster id, formatted as a UUID. For a cluster that the agents bootstrapped, it is the first 128 bits of the
+/// SHA-256 digest of the initial configuration. For a cluster that existed before its agents, it is the id that its
+/// servers report.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct ClusterId(Uuid);
@@ -29,7 +31,8 @@ impl From<[u8; 16]> for ClusterId {
 }
 
 impl ClusterId {
-    /// The identity of a cluster that is older than its agents: the same on every node that adopts it with these voters.
+    /// Derives the id for adopting an existing cluster. Every node that adopts it with the same voters gets the same
+    /// id.
     pub fn adopted(name: &ClusterName, voters: &BTreeSet<NodeId>) -> Self {
         let mut hash = Sha256::new();
         hash.update(b"chronik-adopted-1");
@@ -39,8 +42,8 @@ impl ClusterId {
         digest::first(hash).into()
     }
 
-    /// The identity of a cluster that is older than its agents and whose servers of this `kind` have a name of their own for their
-    /// `group`: the same wherever it is adopted.
+    /// Derives the id for adopting an existing cluster from the server `kind` and the servers' own name for the cluster
+    /// (`group`). Every node that adopts it gets the same id.
     pub fn adopted_group(name: &ClusterName, kind: &str, group: &str) -> Self {
         let mut hash = Sha256::new();
         hash.update(b"chronik-adopted-group-1");
@@ -51,7 +54,7 @@ impl ClusterId {
         digest::first(hash).into()
     }
 
-    /// The sixteen bytes of the id.
+    /// Returns the id as bytes.
     pub(super) fn as_bytes(&self) -> &[u8; 16] {
         self.0.as_bytes()
     }
@@ -97,33 +100,34 @@ impl<'b, C> Decode<'b, C> for ClusterId {
     }
 }
 
-/// A server's entry in a founding, as it described itself in its promise.
+/// A server's entry in an initial configuration, taken from its Paxos promise.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct Founder {
-    /// Its identity.
+    /// The node id of the server's agent.
     #[cbor(n(0), with = "cbor::node_id")]
     pub id: NodeId,
-    /// Its name, for people.
+    /// The node's display name.
     #[cbor(n(1), with = "cbor::text")]
     pub name: NodeName,
-    /// Address at which its agent gossips.
+    /// The agent's gossip address.
     #[cbor(n(2), with = "cbor::text")]
     pub addr: SocketAddr,
-    /// Addresses of its server.
+    /// The server's endpoints.
     #[cbor(n(3), with = "cbor::endpoints")]
     pub endpoints: Endpoints,
 }
 
-/// A set of founders, frozen. Two foundings with the same id are equal to the last byte.
+/// The initial configuration of a cluster: an immutable set of founders. Two configurations with the same id are
+/// identical.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct Founding {
     #[n(0)]
     id: ClusterId,
-    /// The ballot it was first proposed in; a later ballot that takes it over leaves it as it is.
+    /// The ballot that first proposed this configuration. It does not change when a later ballot proposes it again.
     #[n(1)]
     ballot: Ballot,
     #[n(2)]
@@ -132,17 +136,17 @@ pub struct Founding {
     operator: Option<Override>,
 }
 
-/// That an operator named the founders, in spite of what was founded before.
+/// The details of an operator override, in which an operator names the founders regardless of any earlier bootstrap.
 #[derive(
     Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct Override {
-    /// The clusters it puts an end to; empty if none was known.
+    /// The clusters that the override replaces; empty if none was known.
     #[n(0)]
     pub overrides: BTreeSet<ClusterId>,
-    /// Set if a founder may accept it though its server has begun: `--i-will-lose-data`.
+    /// True if a founder may accept the override even though its server has been started (`--i-will-lose-data`).
     #[n(1)]
     pub forced: bool,
     /// The person who named the founders.
@@ -151,7 +155,7 @@ pub struct Override {
 }
 
 impl Founding {
-    /// The founding of exactly `founders`, in any order, by the cluster called `name`.
+    /// Creates the initial configuration for the cluster `name` and computes its id. `founders` may be in any order.
     pub fn new(
         name: &ClusterName,
         ballot: Ballot,
@@ -185,20 +189,20 @@ impl Founding {
         self
     }
 
-    /// The digest of all of it, of which the id is the first half.
+    /// Returns the SHA-256 digest of the configuration. The cluster id is its first half.
     pub fn digest(&self, name: &ClusterName) -> [u8; 32] {
         self.hash(name).finalize().into()
     }
 
-    /// True if the id is the digest of the rest and the founders are ordered, different and not too many. What another node sends is
-    /// believed only if it is.
+    /// Returns true if the id matches the content, and the founders are sorted, distinct and within the size limit. A
+    /// configuration from a peer must pass this check.
     pub fn is_genuine(&self, name: &ClusterName) -> bool {
         self.founders.is_sorted_by(|earlier, later| earlier.id < later.id)
             && (1..=MOST_FOUNDERS).contains(&self.founders.len())
             && self.id == digest::first(self.hash(name)).into()
     }
 
-    /// True if it has as many founders as the terms ask for, and those that they name.
+    /// Returns true if the founders match the expected number or the named list in `terms`.
     pub(super) fn fits(&self, terms: &Terms) -> bool {
         match terms {
             Terms::Count(_) => self.founders.len() == terms.expect(),
@@ -206,43 +210,44 @@ impl Founding {
         }
     }
 
-    /// The identity of the cluster.
+    /// Returns the cluster id.
     pub fn id(&self) -> ClusterId {
         self.id
     }
 
-    /// The ballot it was first proposed in.
+    /// Returns the ballot that first proposed this configuration.
     pub fn ballot(&self) -> Ballot {
         self.ballot
     }
 
-    /// The founders, ordered by node id; the first has ordinal 1.
+    /// Returns the founders, ordered by node id. The first has ordinal 1.
     pub fn founders(&self) -> &[Founder] {
         &self.founders
     }
 
-    /// The clusters that an operator's founding overrides; `None` if servers agreed on it.
+    /// Returns the override details if an operator named the founders, or `None` if Paxos chose them.
     pub fn operator(&self) -> Option<&Override> {
         self.operator.as_ref()
     }
 
-    /// The entry of this node, if it is a founder.
+    /// Returns the entry for the node `id`, if it is a founder.
     pub fn founder(&self, id: NodeId) -> Option<&Founder> {
         self.founders.iter().find(|founder| founder.id == id)
     }
 
-    /// The number of this founder, from 1 to N, the same on every node.
+    /// Returns a founder's position, from 1 to N. It is the same on every node.
     pub fn ordinal(&self, id: NodeId) -> Option<u16> {
         let position = self.founders.iter().position(|founder| founder.id == id)?;
         u16::try_from(position + 1).ok()
     }
 
-    /// The ids of the founders.
+    /// Returns the founders' node ids.
     pub fn ids(&self) -> impl Iterator<Item = NodeId> {
         self.founders.iter().map(|founder| founder.id)
     }
 
-    /// Every field with its length before it, so that no two foundings are written alike.
+    /// Hashes the configuration. Each field is length-prefixed, so different configurations never produce the same
+    /// input.
     fn hash(&self, name: &ClusterName) -> Sha256 {
         let Self { ballot, founders, operator, .. } = self;
         let mut hash = Sha256::new();
@@ -302,7 +307,7 @@ mod tests {
         assert!(!Founding { ballot: Ballot { round: 4, ..ballot }, ..whole }.is_genuine(&name()));
     }
 
-    /// The person and the time stand beside what an operator says: nobody can put another name there.
+    /// The operator's name and the time are part of an override's id, so they cannot be altered afterwards.
     #[test]
     fn who_named_the_founders_is_part_of_the_founding() {
         let ballot = Ballot { round: 3, node: id(1) };

@@ -1,5 +1,5 @@
-//! Knowledge that travels between nodes whole, each part with the node whose word it is. Sets grow, and of each reporter the last
-//! word counts; nothing is merged by maximum into what this node says itself.
+//! Defines the state that agents replicate in full, in which every entry is signed by its author. It consists of
+//! grow-only sets and each agent's latest report. Merging never changes this node's own report.
 
 use std::collections::BTreeMap;
 
@@ -22,37 +22,37 @@ use crate::{
     signing::{Domain, Signed, Statement},
 };
 
-/// Most foundings that are kept: two are one too many already.
+/// Maximum number of initial configurations stored. Normally there is only one.
 pub(super) const MAX_FOUNDINGS: usize = 16;
-/// Most reporters whose word is kept: far more than a group has voters.
+/// Maximum number of agents whose reports are stored, far above the number of voters in a cluster.
 const MAX_REPORTS: usize = 256;
-/// Most retired ids that are kept.
+/// Maximum number of retired node ids stored.
 const MAX_RETIRED: usize = 1_024;
-/// Most words of operators that are kept.
+/// Maximum number of operator directives stored.
 const MAX_WORDS: usize = 1_024;
 
-/// Knowledge of clusters of one name.
+/// The replicated state about all clusters with one name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Knowledge {
-    /// Foundings, each the word of its founders: a set that only grows.
+    /// The certified initial configurations, as a grow-only set.
     pub foundings: BTreeMap<ClusterId, Certificate>,
-    /// The last word of each reporter about its own server.
+    /// Each agent's latest report about its local server.
     pub reports: BTreeMap<NodeId, Signed<Report>>,
-    /// Ids that their owners have given up.
+    /// Node ids that their owners have retired with `bootstrap reset`.
     pub retired: BTreeMap<NodeId, Signed<Retirement>>,
-    /// Words of operators.
+    /// The operator directives.
     pub words: BTreeMap<WordId, Signed<Word>>,
 }
 
-/// The end of an id, by its owner.
+/// A node's statement that it has permanently given up its id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(map)]
 pub struct Retirement {
-    /// The id.
+    /// The retired id.
     #[cbor(n(0), with = "cbor::node_id")]
     pub id: NodeId,
-    /// The person who has the owner start over.
+    /// The operator who reset the node.
     #[n(1)]
     pub by: Speaker,
 }
@@ -61,19 +61,19 @@ impl Statement for Retirement {
     const DOMAIN: Domain = Domain::Retirement;
 }
 
-/// Willingness to take an operator's word from another node.
+/// The scope of operator directives, which depends on whether gossip is encrypted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Words {
-    /// They count where they were said, because a stranger could send them too.
+    /// No gossip key: a directive applies only at the agent where it was issued, because any host could send one.
     #[default]
     Here,
-    /// They count everywhere: only holders of the group key can send them.
+    /// With a gossip key: directives apply at every agent, because only key holders can send them.
     Everywhere,
 }
 
 impl Knowledge {
-    /// Takes in what another node knows; returns true if that was news. `me` is the one reporter whose word is not taken from
-    /// others.
+    /// Merges a peer's replicated state into this one, and returns true if anything changed. The report and retirement
+    /// of this node (`me`) are never taken from a peer.
     pub(super) fn merge(&mut self, theirs: &Self, name: &ClusterName, me: NodeId, words: Words) -> bool {
         let before = self.clone();
         for (id, founding) in &theirs.foundings {
@@ -106,28 +106,30 @@ impl Knowledge {
         *self != before
     }
 
-    /// True if this founding is news, and there is room for it.
+    /// Returns true if this initial configuration is new and the size limit allows storing it.
     pub(super) fn wants_founding(&self, id: ClusterId) -> bool {
         !self.foundings.contains_key(&id) && self.foundings.len() < MAX_FOUNDINGS
     }
 
-    /// True if this word of a reporter is news, and there is room for it.
+    /// Returns true if this report is newer than the stored one, or is the agent's first and the size limit allows
+    /// storing it.
     pub(super) fn wants_report(&self, reporter: NodeId, number: u64) -> bool {
         let has_room = || self.reports.len() < MAX_REPORTS || self.founds_or_votes(reporter);
         self.reports.get(&reporter).map_or_else(has_room, |known| number > known.number)
     }
 
-    /// True if the end of this id is news, and there is room for it.
+    /// Returns true if the retirement of this id is new and the size limit allows storing it.
     pub(super) fn wants_retirement(&self, id: NodeId) -> bool {
         !self.retired.contains_key(&id) && (self.retired.len() < MAX_RETIRED || self.founds_or_votes(id))
     }
 
-    /// True if this word of an operator is news, and there is room for it.
+    /// Returns true if this operator directive is new and the size limit allows storing it.
     pub(super) fn wants_word(&self, id: WordId) -> bool {
         !self.words.contains_key(&id) && self.words.len() < MAX_WORDS
     }
 
-    /// True if a founding lists this node, or a founder's server: for these there is room, however many others speak.
+    /// Returns true if the node is a founder, or a voter in a founder's report. Such nodes are exempt from the size
+    /// limits, so other peers cannot crowd them out.
     fn founds_or_votes(&self, id: NodeId) -> bool {
         let group = |founder| self.reports.get(&founder).and_then(|report| report.group.as_ref());
         let mut founders = self.foundings.values().flat_map(|founding| founding.ids());
@@ -141,8 +143,8 @@ impl Knowledge {
         self.reports.iter().filter(|(_, report)| origin::is_replicated(report))
     }
 
-    /// A number that differs wherever two nodes know different things; `None` if nothing is known. Words that count here alone
-    /// are no knowledge for others.
+    /// Returns a digest for detecting that two nodes' states differ, or `None` if the state is empty. Operator
+    /// directives are excluded if they apply only locally.
     pub(super) fn digest(&self, words: Words) -> Option<u64> {
         let words = self.words.keys().filter(|_| words == Words::Everywhere);
         let mut hash = Sha256::new();
@@ -163,7 +165,7 @@ impl Knowledge {
     }
 }
 
-/// A map of four lists: 0 foundings, 1 reports, 2 ends of ids, 3 words.
+/// Encoded as a map of four lists: 0 initial configurations, 1 reports, 2 retirements, 3 operator directives.
 impl<C> Encode<C> for Knowledge {
     fn encode<W: minicbor::encode::Write>(
         &self,
@@ -248,7 +250,7 @@ mod tests {
         ours
     }
 
-    /// One of each kind.
+    /// Returns replicated state with one entry of each kind.
     fn some() -> Knowledge {
         let (founding, word) = (founding(1), word(1));
         Knowledge {
@@ -321,7 +323,7 @@ mod tests {
         assert_eq!(ours, said(3, 2));
     }
 
-    /// Others may know of more than anybody needs.
+    /// A peer may send more entries than the size limits allow.
     #[test]
     fn of_each_kind_a_number_is_kept() {
         let ids = || (1..=2_000_u128).map(|number| NodeId::try_from(number.to_be_bytes()).unwrap());
@@ -344,7 +346,7 @@ mod tests {
                 .collect(),
             ..Knowledge::default()
         };
-        // Founders, and those that they list as voters, are heard all the same.
+        // Founders, and the voters that they list, are exempt from the limits.
         let voter = Voter { ordinal: None, ..Voter::founder(1, &founder(8)) };
         let group = GroupReport {
             cluster_id: [1; 16].into(),

@@ -1,4 +1,5 @@
-//! The clusters that stand, by what is known now: nothing here is kept, so that whatever is taken back is gone.
+//! Computes the active clusters (those not retired, given up or overridden) from the replicated state. Nothing is
+//! cached, so a retraction takes effect immediately.
 
 use std::{
     borrow::Cow,
@@ -20,43 +21,43 @@ use super::{
 };
 use crate::node::NodeId;
 
-/// The clusters of one name that stand.
+/// The active clusters with this agent's cluster name. More than one means a split brain.
 #[derive(Debug)]
 pub(super) struct Standing<'a> {
     pub(super) reading: Reading<'a>,
-    /// Each with whoever says that it exists.
+    /// Each active cluster, with the evidence that it exists.
     pub(super) clusters: BTreeMap<ClusterId, Claimed<'a>>,
-    /// The words of operators.
+    /// The combined effect of the operator directives.
     pub(super) spoken: Spoken,
 }
 
-/// A cluster that stands.
+/// The evidence that an active cluster exists.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Claimed<'a> {
-    /// Its founding; `None` if it is only reported.
+    /// The initial configuration; `None` if the cluster is known only from reports.
     pub(super) founding: Option<Cow<'a, Founding>>,
-    /// The nodes whose servers say that it exists.
+    /// The nodes whose servers report the cluster.
     pub(super) by: BTreeSet<NodeId>,
 }
 
 impl Knowledge {
-    /// True if an operator has forgotten a node, and it has said nothing since.
+    /// Returns true if an operator has forgotten the node and it has published no report since.
     pub(super) fn is_forgotten(&self, id: NodeId) -> bool {
         let said = self.last_number(id);
         self.forgettings().any(|forgotten| forgotten.id == id && forgotten.report == said)
     }
 
-    /// True if nothing that a node has reported counts any more.
+    /// Returns true if the node is retired or forgotten, so that its reports are ignored.
     pub(super) fn is_gone(&self, id: NodeId) -> bool {
         self.retired.contains_key(&id) || self.is_forgotten(id)
     }
 
-    /// Number of the last report of a node; 0 if it made none.
+    /// Returns the sequence number of a node's latest report, or 0 if it has none.
     pub(super) fn last_number(&self, id: NodeId) -> u64 {
         self.reports.get(&id).map_or(0, |report| report.number)
     }
 
-    /// True if a node is known by its reports, or as a founder or a voter.
+    /// Returns true if the node has a report, or is listed as a founder or a voter.
     pub(super) fn speaks_of(&self, id: NodeId) -> bool {
         let groups = self.reports.values().filter_map(|report| report.group.as_ref());
         let mut voters = groups.flat_map(|group| &group.voters).filter_map(|voter| voter.id);
@@ -64,7 +65,8 @@ impl Knowledge {
         self.reports.contains_key(&id) || founds || voters.any(|voter| voter == id)
     }
 
-    /// The nodes that operators have forgotten, each in the latest life of which that was said.
+    /// Returns the nodes that operators have forgotten, each with the latest generation that a `forget` directive
+    /// named.
     pub(super) fn forgotten(&self) -> BTreeMap<NodeId, Forgotten> {
         let mut forgotten: BTreeMap<NodeId, Forgotten> = BTreeMap::new();
         for said in self.forgettings() {
@@ -75,7 +77,7 @@ impl Knowledge {
         forgotten
     }
 
-    /// Takes back that a node was forgotten.
+    /// Removes all `forget` directives for the node.
     pub(super) fn remember(&mut self, id: NodeId) {
         self.words.retain(|_, word| !matches!(&word.said, Said::Forgotten(forgotten) if forgotten.id == id));
     }
@@ -89,7 +91,8 @@ impl Knowledge {
 }
 
 impl<'a> Standing<'a> {
-    /// The clusters that stand. `held` is the one of which the server here is: no override ends it that this node has not accepted.
+    /// Computes the active clusters. `held` is the local server's own cluster, which an override cannot replace unless
+    /// this node has accepted it.
     pub(super) fn of(reading: Reading<'a>, held: Option<ClusterId>) -> Self {
         let knowledge = reading.knowledge;
         let spoken = Spoken::weigh(&knowledge.words);
@@ -109,7 +112,7 @@ impl<'a> Standing<'a> {
                 clusters.entry(id).or_default().by.insert(*reporter);
             }
         }
-        // A word that another contradicts takes no cluster away.
+        // A cluster stays active if the directive that gives it up is contradicted by another.
         let is_ended = |id: &ClusterId| spoken.ended.contains(id) && !spoken.disputed.contains(id);
         clusters.retain(|id, claimed| {
             let founding = claimed.founding.as_deref();
@@ -119,14 +122,15 @@ impl<'a> Standing<'a> {
         Self { reading, clusters, spoken }
     }
 
-    /// The retired and forgotten ids that founded clusters which are over: their votes count no more. Any other id can vote again.
+    /// Returns the retired or forgotten founders of clusters that are no longer active. Their votes no longer matter,
+    /// whereas any other node could vote again.
     pub(super) fn settled_ids(&self) -> BTreeSet<NodeId> {
         let foundings = self.reading.knowledge.foundings.values();
         let over = foundings.filter(|founding| !self.clusters.contains_key(&founding.id()));
         over.flat_map(|founding| founding.ids()).filter(|id| self.reading.knowledge.is_gone(*id)).collect()
     }
 
-    /// The cluster of this id, as it is known now.
+    /// Returns the current state of the cluster `id`, or `None` if it is not active.
     pub(super) fn cluster(&self, id: ClusterId, is_alive: IsAlive<'_>) -> Option<Cluster> {
         let founding = self.clusters.get(&id)?.founding.as_deref();
         let voting = self.reading.voting(id, founding, is_alive);
@@ -149,14 +153,15 @@ impl<'a> Standing<'a> {
         })
     }
 
-    /// The two lists of voters of one version, if servers differ on them.
+    /// Returns two conflicting voter lists if servers have reported different lists with the same version.
     pub(super) fn differing_lists(&self, id: ClusterId, is_alive: IsAlive<'_>) -> Option<[Vec<Voter>; 2]> {
         let voting = self.reading.voting(id, self.clusters.get(&id)?.founding.as_deref(), is_alive);
         let (list, differs) = (voting.list?, voting.differs?);
         Some([list.group.voters.clone(), differs.group.voters.clone()])
     }
 
-    /// The operator's word on the voters by which this node is one of them, if the list that counts came about by one.
+    /// Returns the generation of the voter list in effect, if that list includes `node`. The generation advances each
+    /// time an operator sets the voters.
     pub(super) fn generation(
         &self,
         id: ClusterId,
@@ -172,14 +177,15 @@ impl<'a> Standing<'a> {
         is_named.then_some(list.group.generation)
     }
 
-    /// The report whose list counts.
+    /// Returns a reference to the report that supplied the voter list in effect.
     pub(super) fn heard(&self, id: ClusterId, is_alive: IsAlive<'_>) -> Option<Heard> {
         let founding = self.clusters.get(&id)?.founding.as_deref();
         self.reading.voting(id, founding, is_alive).list.map(|list| list.heard)
     }
 
-    /// The agent beside each server that holds data of this cluster. Of several it is one that is alive, and of these one that has a
-    /// say in the cluster. Where strangers report, it is nobody if that leaves several.
+    /// Maps each server that holds data of this cluster to its agent. If several agents claim one server, prefers a
+    /// live one, then one with authority in the cluster, then this node. Without a gossip key, a server with a
+    /// remaining tie is omitted.
     pub(super) fn holders(&self, id: ClusterId, is_alive: IsAlive<'_>) -> BTreeMap<ServerId, NodeId> {
         let Reading { knowledge, me, words } = self.reading;
         let founding = self.clusters.get(&id).and_then(|claimed| claimed.founding.as_deref());
@@ -200,14 +206,15 @@ impl<'a> Standing<'a> {
         beside.into_iter().filter_map(|(server, agents)| Some((server.clone(), holder(agents)?))).collect()
     }
 
-    /// The founder whose seat `node` has: itself, or the one beside whose server's data it stands now.
+    /// Returns the founder that `node` represents: itself, or a dead founder whose server's data it has taken over.
     pub(super) fn founder_seat(&self, id: ClusterId, node: NodeId, is_alive: IsAlive<'_>) -> Option<NodeId> {
         let founding = self.clusters.get(&id)?.founding.as_deref()?;
         founding.ids().find(|founder| self.reading.seat(*founder, id, is_alive) == node)
     }
 }
 
-/// True if every voter of the last list is retired or forgotten; what these said of the voters counts for this.
+/// Returns true if every voter in the cluster's latest voter list is retired or forgotten. Lists reported by those
+/// nodes are still used for this check.
 fn is_over(reading: Reading<'_>, founding: &Founding) -> bool {
     let named = reading.named(founding.id(), Some(founding), &|_| true);
     let lists = named.iter().filter(|counting| !counting.group.voters.is_empty());
@@ -218,9 +225,11 @@ fn is_over(reading: Reading<'_>, founding: &Founding) -> bool {
     }
 }
 
-/// True if an operator's founding, complete, stands in the place of this cluster: of every one that it names, and of every
-/// founding that servers agreed on and that is not established. Where a stranger can say that he is an operator, only one does that
-/// this node has accepted, or most of the cluster's own founders.
+/// Returns true if an override that all its founders accepted replaces this cluster. An override replaces the clusters
+/// that it names, and any cluster chosen by Paxos that is not established yet.
+///
+/// Without a gossip key an attacker could pose as an operator, so the override must also have been accepted by this
+/// node or by a majority of the cluster's own founders.
 fn is_overridden(reading: Reading<'_>, id: ClusterId, founding: Option<&Founding>) -> bool {
     let is_weaker = || {
         let agreed = founding.filter(|founding| founding.operator().is_none());

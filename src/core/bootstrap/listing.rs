@@ -1,11 +1,11 @@
-//! The servers, clusters and addresses that a reason names.
+//! Formats the lists of servers, clusters and addresses that appear in reason texts.
 
 use std::{collections::BTreeSet, fmt, net::SocketAddr, sync::Arc, time::Duration};
 
 use super::cluster::Voter;
 use crate::node::{NodeId, NodeName};
 
-/// A server that expects another number of founders than this one.
+/// A server that expects a different number of founders from this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OtherExpect {
     /// Name of the server.
@@ -20,7 +20,7 @@ impl fmt::Display for OtherExpect {
     }
 }
 
-/// Servers that count, and silent addresses.
+/// The servers and unanswered seed addresses that count towards the server limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Counting {
     /// Name or id, and address, of each server.
@@ -29,16 +29,17 @@ pub struct Counting {
     pub silent: Vec<SilentAddr>,
 }
 
-/// An address from which no answer has come.
+/// A seed address that has not answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SilentAddr {
     /// The address.
     pub addr: SocketAddr,
-    /// Time for which it has been listed here without an answer, and by which providers; `None` if another agent counts it.
+    /// How long the address has been listed without answering, and by which providers; `None` if only another agent
+    /// lists it.
     pub listed: Option<(Silence, Arc<BTreeSet<Arc<str>>>)>,
 }
 
-/// A time of silence, in steps that a reader cares for: what is told changes only with them.
+/// The time for which an address has been unresponsive, rounded down so that the status text changes only occasionally.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Silence(Duration);
 
@@ -78,11 +79,12 @@ impl fmt::Display for SilentAddr {
     }
 }
 
-/// Servers that a sentence about their number shows.
+/// Maximum number of servers listed in the `too_many_servers` reason.
 const COUNTED_SHOWN: usize = 18;
 
 impl fmt::Display for Counting {
-    /// All of them, as far as a sentence bears that: whoever has to act needs each.
+    /// Writes up to `COUNTED_SHOWN` entries. The limit is high because the operator needs to see each one to fix the
+    /// problem.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut items: Vec<String> =
             self.servers.iter().map(|(name, addr)| format!("{name} at {addr}")).collect();
@@ -94,7 +96,7 @@ impl fmt::Display for Counting {
     }
 }
 
-/// The ids of founders, as `--founders` takes them.
+/// A list of founder ids, displayed in the format that `--founders` accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Founders(pub Vec<NodeId>);
 
@@ -105,7 +107,7 @@ impl fmt::Display for Founders {
     }
 }
 
-/// Voters that one list has and another has not.
+/// The voters that appear in only one of two lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OneSided(pub Vec<Voter>);
 
@@ -117,15 +119,15 @@ impl fmt::Display for OneSided {
     }
 }
 
-/// Items that are printed in one sentence.
+/// A list that is displayed with commas, and truncated if it is long.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listing<T>(pub Vec<T>);
 
-/// Items that a sentence shows: a provider may list thousands, and a reader takes in a few.
+/// Maximum number of items displayed, because a provider may list thousands of addresses.
 const SHOWN: usize = 8;
 
 impl<T: fmt::Display> fmt::Display for Listing<T> {
-    /// The first few items, with commas between them, and the number of the others.
+    /// Writes the first few items, separated by commas, and the number of remaining ones.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, item) in self.0.iter().take(SHOWN).enumerate() {
             f.write_str(if index == 0 { "" } else { ", " })?;

@@ -1,5 +1,5 @@
-//! The look at the other founders' servers: whether each is blank, all at one moment. A server that is blank again may initialise
-//! only then, because nobody else can be started with what it has lost.
+//! Checks that all founders' servers have no data at the same moment. Only then may a server that was started before,
+//! and now has no data, initialise again: no other server can depend on writes that it has lost.
 
 use std::{
     collections::BTreeSet,
@@ -9,30 +9,32 @@ use std::{
 use super::founding::ClusterId;
 use crate::node::NodeId;
 
-/// Time for which a server that waits counts as seen: it says so each second.
+/// Time for which a server counts as waiting after it last said so. A waiting server repeats that every second.
 pub(super) const SEEN_FOR: Duration = Duration::from_secs(3);
-/// Interval at which the others are asked.
+/// Interval between requests to the other founders.
 const ASK_EVERY: Duration = Duration::from_millis(300);
-/// Time for which a server is not started after another one looked: several that look at once pass together.
+/// Time for which the local server is held back after a message from another founder's check, so that concurrent checks
+/// succeed together.
 const HOLD_FOR: Duration = Duration::from_millis(1_500);
 
-/// The look of one wait.
+/// The state of the check that no founder's server has data. It is valid only for the local server's current wait.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Look {
-    /// The cluster, and the founders that are to be seen blank; `None` while nothing is looked for.
+    /// The cluster and the founders to check; `None` while no check is needed.
     target: Option<(ClusterId, BTreeSet<NodeId>)>,
-    /// Number of the question under way.
+    /// The number that identifies the current round's requests.
     number: u64,
-    /// Founders that were seen blank in this round.
+    /// Founders that have confirmed in this round that they have no data.
     seen: BTreeSet<NodeId>,
-    /// Rounds in which all were seen blank. After the first, each is seen once more: between the two all were blank at once.
+    /// Number of consecutive rounds in which all founders had no data. Two are needed, to prove that all had none at
+    /// one moment between the rounds.
     rounds: u8,
     asked_at: Option<Instant>,
-    /// Time of the last question of another founder that looks.
+    /// Time of the last message from another founder that is running its own check.
     looked_at: Option<Instant>,
 }
 
-/// The questions that are due.
+/// The requests of the no-data check that are due to be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Questions {
     pub(super) number: u64,
@@ -41,8 +43,8 @@ pub(super) struct Questions {
 }
 
 impl Look {
-    /// Looks for these founders of a cluster; a look that is under way goes on. Its questions are numbered from a number that is
-    /// drawn: messages may come late, and the answers to an earlier life or wait of this node are none to it.
+    /// Starts checking these founders, unless the same check is already running. Request numbers start at a random
+    /// value, so that late responses to an earlier check or process are ignored.
     pub(super) fn begin(
         &mut self,
         cluster_id: ClusterId,
@@ -51,30 +53,30 @@ impl Look {
     ) {
         let target = Some((cluster_id, founders));
         if self.target != target {
-            // Above it is room for all rounds of one wait.
+            // The low bits leave room to number all rounds of this check.
             let number = u64::from(draw()) << 31;
             *self = Self { target, number, looked_at: self.looked_at, ..Self::default() };
             self.end_round();
         }
     }
 
-    /// Ends the wait that was looked for: what was seen counts no more.
+    /// Ends the check and discards its results.
     pub(super) fn end(&mut self) {
         *self = Self { looked_at: self.looked_at, ..Self::default() };
     }
 
-    /// True if all were blank at one moment of this wait.
+    /// Returns true if all founders had no data at the same moment during this check.
     pub(super) fn has_passed(&self) -> bool {
         self.target.is_some() && self.rounds >= 2
     }
 
-    /// The founders that were not seen blank in this round.
+    /// Returns the founders that have not confirmed in this round that they have no data.
     pub(super) fn unseen(&self) -> Vec<NodeId> {
         let founders = self.target.iter().flat_map(|(_, founders)| founders);
         founders.filter(|id| !self.seen.contains(id)).copied().collect()
     }
 
-    /// The questions that are due now.
+    /// Returns the requests that are due now, if any.
     pub(super) fn ask(&mut self, now: Instant) -> Option<Questions> {
         let is_due = self.asked_at.is_none_or(|asked| asked + ASK_EVERY <= now);
         if !self.is_under_way() || !is_due {
@@ -84,14 +86,14 @@ impl Look {
         Some(Questions { number: self.number, holds: self.rounds > 0, to: self.unseen() })
     }
 
-    /// Time of the next question, or of the end of a hold.
+    /// Returns the time of the next request or of the end of the hold on the local server, whichever is earlier.
     pub(super) fn wake(&self, now: Instant) -> Option<Instant> {
         let next = self.asked_at.filter(|_| self.is_under_way()).map(|asked| asked + ASK_EVERY);
         let free = self.looked_at.map(|at| at + HOLD_FOR).filter(|free| *free > now);
         [next, free].into_iter().flatten().min()
     }
 
-    /// Takes in an answer. One that is not blank means that what was seen before counts no more.
+    /// Records a founder's response. A negative response restarts the check from the first round.
     pub(super) fn note_answer(&mut self, from: NodeId, number: u64, is_blank: bool) {
         let is_asked = self.target.as_ref().is_some_and(|(_, founders)| founders.contains(&from));
         if number != self.number || !is_asked || self.has_passed() {
@@ -121,23 +123,23 @@ impl Look {
         }
     }
 
-    /// True while this node looks, and has not seen all blank yet.
+    /// Returns true if the check is running and has not succeeded yet.
     pub(super) fn is_under_way(&self) -> bool {
         self.target.is_some() && !self.has_passed()
     }
 
-    /// Notes that another founder looks, and may see all blank.
+    /// Records that another founder's check may be about to succeed, which briefly holds back the local server.
     pub(super) fn note_other(&mut self, now: Instant) {
         self.looked_at = Some(now);
     }
 
-    /// True while another founder looks: no server here is started meanwhile.
+    /// Returns true while the local server must not start because another founder is running its check.
     pub(super) fn is_held(&self, now: Instant) -> bool {
         self.looked_at.is_some_and(|at| now < at + HOLD_FOR)
     }
 }
 
-/// The inside of a look, for the exhaustive table: it writes one down and takes it up again.
+/// Test-only access for the model check of the decision table, which saves and restores the state of a check.
 #[cfg(test)]
 impl Look {
     pub(super) fn at(
@@ -213,7 +215,7 @@ mod tests {
         assert!(look.has_passed());
     }
 
-    /// The second round has ended, and its answers and those of the first are on the way.
+    /// The second round has been aborted while responses to both rounds are still in flight.
     #[test]
     fn no_late_answer_counts_after_one_that_was_not_blank() {
         let (mut look, now) = look();

@@ -1,5 +1,5 @@
-//! Notes of what was said to the server beside this agent, on disk before it is said: whether a blank one is new, or has lost its
-//! data.
+//! Records the local server's start history, which distinguishes a new server from one that has lost its data. The
+//! history is saved before the server is given its decision.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,7 @@ use super::{founding::ClusterId, server::ServerReport, server_id::ServerId};
 /// so that earlier versions can read the record; they treat it as another server and wait.
 const ANONYMOUS: &str = "(anonymous request)";
 
-/// Notes about the server beside this agent, in one cluster.
+/// The local server's start history in one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Notes {
@@ -17,29 +17,29 @@ pub struct Notes {
     pub cluster_id: ClusterId,
     /// The server that was told to initialise.
     pub told: Told,
-    /// Set once the server has begun: it was started, or has held data.
+    /// True once the server has been started or has reported data.
     pub begun: bool,
-    /// The highest number under which a server has begun, where it had one.
+    /// The highest member number under which a local server has been started, if members are numbered.
     #[serde(default)]
     pub number: Option<u16>,
-    /// Set once a list of voters has named this node.
+    /// True once a voter list has included this node.
     pub named: bool,
-    /// Set from the first start of a server without data until it is on a list of voters, where each puts itself there: one whose start was
-    /// cut off has data, and was not taken off any list.
+    /// True from the first start of a server that adds itself to the cluster until it appears in a voter list. If that
+    /// start is interrupted, the server has data but is unlisted, and must not be mistaken for a removed voter.
     #[serde(default)]
     pub newcomer: bool,
-    /// The last start of the server that is known.
+    /// The server's last known progress counter.
     #[serde(default)]
     pub last_start: Option<LastStart>,
 }
 
-/// The last start of a server, or the last entry of its log.
+/// A server's progress counter: its start count or its last log index.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LastStart {
     /// The server.
     pub server_id: ServerId,
-    /// Its number, as it lies beside the data or in it.
+    /// The counter's value, as stored with the server's data.
     pub number: u64,
 }
 
@@ -47,10 +47,10 @@ pub struct LastStart {
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Told {
-    /// None.
+    /// No server has been told to initialise.
     #[default]
     Nobody,
-    /// The server of this id, and no other.
+    /// Only the server with this id.
     Server(ServerId),
     /// Servers of several ids, so any server may have been told. Earlier versions also recorded an anonymous request this way.
     Anybody,
@@ -68,17 +68,17 @@ impl Told {
     }
 }
 
-/// The blank server that asks, by these notes.
+/// The classification of a server without data, based on the start history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Blank {
-    /// It may initialise: nothing was begun here, and no other server was told to.
+    /// The server may initialise: no local server has been started, and no other was told to initialise.
     New,
-    /// It may have initialised before, and lost its data since.
+    /// The server may have initialised earlier and then lost its data.
     Again,
 }
 
 impl Notes {
-    /// The notes of a server to which nothing was said yet.
+    /// Creates an empty start history for a cluster.
     pub(super) fn new(cluster_id: ClusterId) -> Self {
         Self {
             cluster_id,
@@ -91,20 +91,22 @@ impl Notes {
         }
     }
 
-    /// True if a server beside this agent was told to initialise, or has begun.
+    /// Returns true if a local server has been told to initialise, or has been started, in this cluster.
     pub(super) fn is_own(&self) -> bool {
         self.begun || self.told != Told::Nobody
     }
 
-    /// Notes that a server has begun, under this number if it has one, and whether it puts itself on the list only now.
+    /// Records that the server has been started, with its member number if it has one. `is_newcomer` is true if it adds
+    /// itself to the cluster during this start.
     pub(super) fn note_begun(&mut self, number: Option<u16>, is_newcomer: bool) {
         self.begun = true;
         self.newcomer |= is_newcomer;
         self.number = self.number.max(number);
     }
 
-    /// True if no server has begun here under `number`, though one did under an earlier one, which is given to nobody again:
-    /// a blank server was admitted anew, and has lost nothing.
+    /// Returns true if `number` is higher than the member number of every earlier local start, and there was such a
+    /// start. Numbers are never reused, so the server was admitted again as a new member and is expected to have no
+    /// data.
     pub(super) fn is_anew(&self, number: Option<u16>) -> bool {
         self.number.is_some() && self.number < number
     }
@@ -123,22 +125,22 @@ impl Notes {
         };
     }
 
-    /// Notes a start of a server; of one server the last one counts, unless it `goes_back`.
+    /// Records a server's progress counter. For the same server the counter never decreases, unless `goes_back` is set.
     pub(super) fn note_start(&mut self, server_id: &ServerId, number: u64, goes_back: bool) {
         let before = self.start_of(server_id).filter(|_| !goes_back).unwrap_or(0);
         self.last_start = Some(LastStart { server_id: server_id.clone(), number: number.max(before) });
     }
 
-    /// Number of the last start of a server that is noted.
+    /// Returns the progress counter recorded for this server, if any.
     pub(super) fn start_of(&self, server_id: &ServerId) -> Option<u64> {
         self.last_start.as_ref().filter(|last| last.server_id == *server_id).map(|last| last.number)
     }
 
-    /// Judges a blank server.
+    /// Decides whether a server without data is new or may have lost its data.
     pub(super) fn judge_blank(&self, server: &ServerReport) -> Blank {
         let id = &server.server_id;
         let is_told = self.told.is_unclaimed() || matches!(&self.told, Told::Server(told) if told == id);
-        // A first start may have failed before anything was written, such as for a port that was taken.
+        // A first start may have failed before anything was written, for example because a port was in use.
         let is_unwritten = server.unwritten && self.start_of(id).is_some();
         if is_told && (is_unwritten || !self.begun) { Blank::New } else { Blank::Again }
     }
@@ -167,7 +169,7 @@ mod tests {
         assert_eq!(notes.judge_blank(&blank("a")), Blank::Again);
     }
 
-    /// Its id does not tell: that may lie in a file, and is the same where all else was lost.
+    /// The server id alone cannot show this, because it may be kept in a file that survives the loss of the data.
     #[test]
     fn a_server_that_began_and_never_wrote_anything_is_new() {
         let unwritten = ServerReport { unwritten: true, ..blank("a") };

@@ -1,4 +1,5 @@
-//! The operator's commands: name the founders against what is known, say which cluster is meant, and start over.
+//! Builds and evaluates operator overrides, and defines the errors of the `override`, `resolve`, `vouch` and `reset`
+//! commands.
 
 use std::collections::BTreeSet;
 
@@ -16,16 +17,16 @@ use super::{
 };
 use crate::node::{ClusterName, NodeId};
 
-/// An override that is not carried out.
+/// The reason why a `bootstrap override` command was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OverrideRefused {
-    /// A group exists here.
+    /// A cluster is already running.
     #[error(
         "cluster {0} is established here: an override would make a second one beside it; if its data is lost in any case, say \
          --i-will-lose-data"
     )]
     Established(ClusterId),
-    /// The server here has begun, or holds data.
+    /// The local server has been started or has data.
     #[error(
         "the server here has begun in cluster {0}, or holds data: an override would make a second cluster beside it; empty its \
          data directory, and say --i-will-lose-data"
@@ -34,12 +35,12 @@ pub enum OverrideRefused {
     /// A named founder is unknown.
     #[error("no server {0} is known: `chronik-agent members` lists those that are")]
     Unknown(NodeId),
-    /// Too many foundings are known.
+    /// The limit on stored initial configurations has been reached.
     #[error(
         "too many overrides are known: say it again once agents have started over with `chronik-agent bootstrap reset`"
     )]
     TooMany,
-    /// The record here is doubted.
+    /// This node's record was copied or rolled back.
     #[error(
         "the key of this agent was copied, or its record went back: run `chronik-agent bootstrap reset` here first, and name the id \
          that it has then"
@@ -56,52 +57,52 @@ pub enum OverrideRefused {
     Fault,
 }
 
-/// A choice between clusters that is not taken in.
+/// The reason why a command to keep or give up a cluster was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResolveRefused {
-    /// The cluster does not stand.
+    /// The cluster is not active.
     #[error(
         "no cluster {0} stands here, so that keeping it would leave none: `chronik-agent bootstrap` names those that do"
     )]
     Unknown(ClusterId),
 }
 
-/// A word that somebody is gone which is not taken in.
+/// The reason why a `bootstrap vouch --gone` command was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VouchRefused {
-    /// It is alive.
+    /// The node is alive.
     #[error("{0} is alive, so that it counts: stop it first, and say it again")]
     Alive(Gone),
-    /// It does not count.
+    /// The node or address does not count towards the server limit.
     #[error("{0} does not count here: `chronik-agent bootstrap` names those that do")]
     NotCounted(Gone),
 }
 
-/// The operator's word on the data of an established cluster.
+/// Whether the operator allows a command to lose the data of an established cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DataLoss {
-    /// An established cluster is not forgotten.
+    /// The command must fail instead of abandoning an established cluster.
     Refused,
-    /// `--i-will-lose-data`: it may be.
+    /// The operator passed `--i-will-lose-data`.
     Allowed,
 }
 
-/// A reset that is not carried out.
+/// The error for a `bootstrap reset` that would abandon an established cluster without `--i-will-lose-data`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("cluster {0} is established: forgetting it needs --i-will-lose-data")]
 pub struct ResetRefused(pub ClusterId);
 
-/// The server of a founder, at one moment.
+/// The local server's current state, which a founder checks before accepting an override.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ServerSeen {
-    /// True if it holds data, or has begun.
+    /// True if the server has data or has been started.
     pub(super) holds_data: bool,
-    /// True if it is seen to be blank, and waits.
+    /// True if the server is confirmed to have no data and is waiting to start.
     pub(super) is_seen_blank: bool,
 }
 
-/// The answer of this node to an operator's founding of which it is a founder. Where a stranger could have said it, its own operator
-/// has to.
+/// Returns this node's reply to an override that names it as a founder. Without a gossip key an attacker could have
+/// sent the override, so it is refused unless it was issued at this agent.
 pub(super) fn consider(record: &FoundingRecord, founding: &Founding, server: ServerSeen) -> Consent {
     let is_said_here = founding.ballot().node == record.node_id();
     if is_said_here || record.words == Words::Everywhere {
@@ -111,7 +112,7 @@ pub(super) fn consider(record: &FoundingRecord, founding: &Founding, server: Ser
     }
 }
 
-/// The answer of this node to an operator's founding, if an operator has said it.
+/// Returns this node's reply to an override, assuming that it came from a real operator.
 fn judge(record: &FoundingRecord, founding: &Founding, server: ServerSeen) -> Consent {
     let Some(operator) = founding.operator() else { return Consent::Accepted };
     if record.doubt.is_some() {
@@ -134,17 +135,18 @@ fn judge(record: &FoundingRecord, founding: &Founding, server: ServerSeen) -> Co
         return Consent::Established(*id);
     }
     let noted = record.notes.as_ref().filter(|notes| standing.clusters.contains_key(&notes.cluster_id));
-    // A server that was told may be about to start, unless it shows that it waits.
+    // A server that was told to initialise may be about to start, unless it shows that it is still waiting.
     let has_begun = noted.is_some_and(|notes| notes.begun || notes.is_own() && !server.is_seen_blank);
     if has_begun || server.holds_data { Consent::Begun } else { Consent::Accepted }
 }
 
-/// The founding by an operator of exactly these founders, signed by the node at which he named them, under an id that names the clusters
-/// it puts an end to. It is the one that he has said at another founder, if this one can accept that. `known` are the servers as gossip
-/// knows them, and `seen` is the highest round heard of.
+/// Builds an override with exactly these founders, signed by this node. Its cluster id covers the list of clusters that
+/// it replaces. If an identical override was issued at another founder and this node can accept it, returns that one
+/// instead. `known` holds the nodes known to gossip, and `seen` is the highest ballot round seen.
 ///
 /// # Errors
-/// A founder is unknown, a group is established, or the server here, if it is a founder's, has begun.
+/// Fails if a founder is unknown, a cluster is established, or the local server is a named founder and has been
+/// started.
 pub(super) fn overriding(
     record: &FoundingRecord,
     founders: &BTreeSet<NodeId>,
@@ -201,10 +203,10 @@ pub(super) fn overriding(
     }
 }
 
-/// An operator's founding with the signature of the node at which he named the founders.
+/// Signs an override with this node's key and returns its certificate.
 ///
 /// # Errors
-/// Nobody is named.
+/// Fails if the override names no founder.
 fn proven(
     record: &FoundingRecord,
     name: &ClusterName,

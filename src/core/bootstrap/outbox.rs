@@ -1,4 +1,4 @@
-//! The order of disk and network: no message leaves before everything that it may depend on is saved.
+//! Holds back outgoing messages until the state that they may depend on is saved to disk.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -8,11 +8,11 @@ use super::{
 };
 use crate::node::{ClusterName, NodeId};
 
-/// Bound on messages held back: a disk that refuses for days would let them pile up. The oldest are lost, as on a
-/// network.
+/// Maximum number of messages held back, so that they do not pile up during a long disk failure. The oldest are
+/// dropped, which is equivalent to packet loss.
 const HELD_MAX: usize = 1_024;
 
-/// A record to be saved. Only its holder can say that it is, and only once.
+/// A record that must be written to disk. It also serves as a single-use token for confirming the write.
 #[derive(Debug)]
 #[must_use = "messages are held back until this is saved and handed to `saved`"]
 pub struct Unsaved {
@@ -21,40 +21,40 @@ pub struct Unsaved {
 }
 
 impl Unsaved {
-    /// The record to write.
+    /// Returns the record to write.
     pub fn record(&self) -> &FoundingRecord {
         &self.record
     }
 }
 
-/// A message that waits for a version of the record.
+/// A message that is waiting for a version of the record to be saved.
 #[derive(Debug)]
 struct Held {
     version: u64,
     outgoing: Outgoing,
 }
 
-/// Messages, each held back until the record as it was when the message was made is saved.
+/// A queue that releases each message once the record version that produced it is on disk.
 ///
-/// The record itself belongs to the agreement. Its versions are counted here: the one that is saved, the one that was
-/// given to the disk last, and, if it has changed since, the next.
+/// `Agreement` owns the record. The outbox tracks up to three versions of it: the saved one, the one last handed out
+/// for saving, and the next one if the record has changed since.
 #[derive(Debug)]
 pub(super) struct Outbox {
     cluster_name: ClusterName,
-    /// Messages of the input that is being taken in; the record may still change during it.
+    /// Messages produced by the current input, during which the record may still change.
     fresh: Vec<Outgoing>,
     held: VecDeque<Held>,
-    /// The record as it was given to the disk last, or read from it.
+    /// The record as last handed out for saving, or as loaded at startup.
     offered: Arc<FoundingRecord>,
     offered_version: u64,
-    /// Set while the record differs from `offered`, or did since.
+    /// True if the record has changed at any point since `offered` was handed out.
     has_changed: bool,
     saved: Arc<FoundingRecord>,
     saved_version: u64,
 }
 
 impl Outbox {
-    /// Starts from a record that is on disk.
+    /// Creates an empty outbox for a record that is already on disk.
     pub(super) fn new(cluster_name: ClusterName, record: FoundingRecord) -> Self {
         let record = Arc::new(record);
         Self {
@@ -69,7 +69,7 @@ impl Outbox {
         }
     }
 
-    /// Adds a message of the input that is being taken in.
+    /// Queues a message produced by the current input.
     pub(super) fn push(&mut self, to: NodeId, body: Body) {
         let message = Message { cluster_name: self.cluster_name.clone(), body };
         self.fresh.push(Outgoing { to, message });
@@ -79,7 +79,7 @@ impl Outbox {
         all.into_iter().for_each(|to| self.push(to, body.clone()));
     }
 
-    /// Ends an input: its messages wait for the record as it is now.
+    /// Finishes the current input. Its messages are held until this version of `record` is saved.
     pub(super) fn commit(&mut self, record: &FoundingRecord) {
         self.has_changed |= *record != *self.offered;
         let version = self.offered_version + u64::from(self.has_changed);
@@ -87,7 +87,7 @@ impl Outbox {
         self.held.drain(..self.held.len().saturating_sub(HELD_MAX));
     }
 
-    /// The next version to save, if the committed `record` has changed.
+    /// Returns the next version to save, if the committed `record` has changed.
     pub(super) fn poll_save(&mut self, record: &FoundingRecord) -> Option<Unsaved> {
         if !std::mem::take(&mut self.has_changed) {
             return None;
@@ -97,12 +97,12 @@ impl Outbox {
         Some(self.repeat_save())
     }
 
-    /// The version that was given to the disk last, once more.
+    /// Returns the version that was last handed out for saving again.
     pub(super) fn repeat_save(&self) -> Unsaved {
         Unsaved { version: self.offered_version, record: Arc::clone(&self.offered) }
     }
 
-    /// Takes in that a version is on disk.
+    /// Records that a version has been written to disk.
     pub(super) fn saved(&mut self, unsaved: Unsaved) {
         if unsaved.version > self.saved_version {
             self.saved_version = unsaved.version;
@@ -118,7 +118,7 @@ impl Outbox {
         self.held.pop_front().map(|held| held.outgoing)
     }
 
-    /// The record as it is on disk.
+    /// Returns the latest saved record.
     pub(super) fn record(&self) -> &FoundingRecord {
         &self.saved
     }

@@ -1,4 +1,4 @@
-//! The waits around the agreement. None of it can make a founding unsafe.
+//! Manages the timeouts, backoff and rate limits of the bootstrap protocol. They affect only liveness, never safety.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,23 +14,24 @@ use super::{
 };
 use crate::node::NodeId;
 
-/// Servers that are told something, or asked, in one turn: each message has a signature of its own.
+/// Maximum number of peers to contact in one batch, because each message needs its own signature.
 pub(super) const TOLD_AT_ONCE: usize = 64;
-/// Nodes that are told or asked in one round because gossip says that they know something else. After any news it says so of nearly
-/// all, until their new digests have come round. If each told each, those messages would hold up the very gossip that ends them;
-/// four each spread news as a rumour spreads.
+/// Base number of peers to synchronise with per anti-entropy round. After any change, nearly all peers appear to differ
+/// until their new digests have spread. Contacting all of them would delay the gossip that carries those digests, while
+/// a fan-out of four spreads the change like a rumour.
 const TOLD_A_ROUND: usize = 4;
-/// Rounds in which each of up to a thousand such nodes has its turn, so that those which differ for good keep no other waiting.
+/// Number of rounds within which every differing peer is contacted, for up to about a thousand peers. This keeps peers
+/// that differ permanently from starving the others.
 const ROUNDS_FOR_ALL: usize = 16;
 
-/// Servers that could found, and the time since which nothing has changed about that.
+/// The set of eligible founders, and the time since which it has been unchanged.
 #[derive(Debug)]
 struct Settled {
     eligible: BTreeSet<NodeId>,
     since: Instant,
 }
 
-/// The clockwork of one server's ballots.
+/// The timers and backoff state for this node's ballots and anti-entropy sync.
 #[derive(Debug)]
 pub(super) struct Pace {
     me: NodeId,
@@ -39,25 +40,26 @@ pub(super) struct Pace {
     settled: Option<Settled>,
     /// Time at which this server starts its next ballot.
     attempt_at: Option<Instant>,
-    /// Number of its ballots that were overtaken.
+    /// Number of this node's ballots that failed, which determines the backoff.
     failures: u32,
-    /// The highest round heard of.
+    /// The highest ballot round seen.
     highest_round: u64,
-    /// Time since which a question to a server is unanswered.
+    /// For each server with an outstanding request, the time of the first unanswered one.
     asked: BTreeMap<NodeId, Instant>,
-    /// Time since which a server that is listed in an accepted founding is out of direct contact.
+    /// For each founder in the accepted configuration that is not in direct contact, the time at which contact was
+    /// lost.
     absent: BTreeMap<NodeId, Instant>,
     campaign_ended: Option<Instant>,
     resend_at: Option<Instant>,
     /// Time until which a ballot waits for further promises, once a quorum has promised.
     gather_until: Option<Instant>,
-    /// Time at which a server was last told, or asked, about a cluster.
+    /// For each peer, the time of the last push or pull of replicated state.
     told: BTreeMap<NodeId, Instant>,
-    /// End of the present round of telling, and the number of nodes that were told in it.
+    /// The end of the current anti-entropy round, and the number of peers contacted in it.
     telling: Option<(Instant, usize)>,
-    /// Number of the last question to a server for what it knows: nobody else can know it.
+    /// For each peer, the random number of the outstanding state request. Other hosts cannot guess it.
     questions: BTreeMap<NodeId, u64>,
-    /// Earliest time at which something is due.
+    /// The earliest pending deadline.
     wake: Option<Instant>,
 }
 
@@ -83,28 +85,28 @@ impl Pace {
         }
     }
 
-    /// The highest round heard of.
+    /// Returns the highest ballot round seen.
     pub(super) fn highest_round(&self) -> u64 {
         self.highest_round
     }
 
-    /// Time at which something is due, if nothing happens before.
+    /// Returns the earliest pending deadline.
     pub(super) fn wake(&self) -> Option<Instant> {
         self.wake
     }
 
-    /// Forgets what was due: the end of an input says anew what is.
+    /// Clears the pending deadline, which is recomputed at the end of each input.
     pub(super) fn clear_wake(&mut self) {
         self.wake = None;
     }
 
-    /// Makes something due at `at`, if that is a time.
+    /// Schedules a wake-up at `at`, unless an earlier one is pending. `None` has no effect.
     pub(super) fn wake_at(&mut self, at: impl Into<Option<Instant>>) {
         self.wake = [self.wake, at.into()].into_iter().flatten().min();
     }
 
-    /// Notes what a message tells about its sender and about ballots: a sender that does not refuse to take part has
-    /// answered, and another server's ballot gets its time.
+    /// Updates the timers for a received message. The sender counts as responsive unless it refuses to take part. A new
+    /// ballot from another node postpones this node's own, to give it time to finish.
     pub(super) fn note_message(&mut self, from: NodeId, body: &Body, now: Instant) {
         let refuses = matches!(body, Body::Nack(nack) if nack.refusal != Refusal::Promised);
         if !refuses {
@@ -127,8 +129,8 @@ impl Pace {
         }
     }
 
-    /// Time at which the view will have been unchanged for long enough, if `eligible` can found and nothing stands
-    /// against it.
+    /// Returns the time at which the set of `eligible` founders will have been stable for the settle time. A changed
+    /// set restarts the timer.
     pub(super) fn settles_at(&mut self, eligible: &BTreeSet<NodeId>, now: Instant) -> Instant {
         let since = match &self.settled {
             Some(settled) if settled.eligible == *eligible => settled.since,
@@ -141,14 +143,14 @@ impl Pace {
         since + self.timing.settle
     }
 
-    /// Notes that something stands against a ballot.
+    /// Resets the settle timer because a precondition for a ballot is unmet.
     pub(super) fn unsettle(&mut self) {
         self.settled = None;
         self.attempt_at = None;
     }
 
-    /// Time of this server's next ballot: at once for the first server, later for those behind it and after every
-    /// failure.
+    /// Returns the start time of this node's next ballot. The eligible server with the lowest id starts immediately;
+    /// other servers, and all retries, wait for a random backoff.
     pub(super) fn next_attempt(&mut self, now: Instant) -> Instant {
         let at_once = self.rank() == 0 && self.failures == 0;
         match self.attempt_at {
@@ -158,14 +160,14 @@ impl Pace {
         }
     }
 
-    /// Number of eligible servers with a lower id.
+    /// Returns the number of eligible servers with a lower id than this node's.
     fn rank(&self) -> u32 {
         let eligible = self.settled.iter().flat_map(|settled| &settled.eligible);
         u32::try_from(eligible.filter(|id| **id < self.me).count()).unwrap_or(u32::MAX)
     }
 
-    /// Draws a new wait. Its range grows with the rank and doubles with every failure, so that one server's turn comes
-    /// well before the others'.
+    /// Schedules the next ballot after a random backoff. The range grows with this node's rank and doubles with each
+    /// failure, so that competing proposers rarely collide.
     fn postpone(&mut self, now: Instant) -> Instant {
         let BallotTiming { wait_min, wait_max, .. } = self.timing;
         let steps = self.rank().saturating_add(2).saturating_mul(2_u32.saturating_pow(self.failures.min(8)));
@@ -175,7 +177,8 @@ impl Pace {
         at
     }
 
-    /// Notes that a ballot of this server starts. Silences from long before it tell nothing about now.
+    /// Resets the timers for a new ballot of this node. Unanswered requests from a ballot that ended long ago are
+    /// discarded as stale.
     pub(super) fn start(&mut self, round: u64, now: Instant) {
         self.highest_round = round;
         let long_ago = |ended: Instant| ended + self.timing.patience < now;
@@ -187,42 +190,43 @@ impl Pace {
         self.gather_until = None;
     }
 
-    /// Notes that a ballot of this server ended without a founding.
+    /// Records that this node's ballot ended without choosing a configuration, and backs off.
     pub(super) fn fail(&mut self, now: Instant) {
         self.campaign_ended = Some(now);
         self.failures = self.failures.saturating_add(1);
         self.postpone(now);
     }
 
-    /// Notes that an answer of this server is awaited.
+    /// Starts the response timeout for the server `id`, unless it is already running.
     pub(super) fn note_asked(&mut self, id: NodeId, now: Instant) {
         self.asked.entry(id).or_insert(now);
     }
 
-    /// Notes that these servers, and only these, are out of direct contact now. Ballots of several servers overtake
-    /// each other while they wait for a founder that is gone; its silence goes on through all of them.
+    /// Sets the founders that are currently out of direct contact. Their timeouts persist across ballots, because
+    /// proposers keep pre-empting each other while they wait for a dead founder.
     pub(super) fn note_absent(&mut self, absent: &BTreeSet<NodeId>, now: Instant) {
         self.absent.retain(|id, _| absent.contains(id));
         absent.iter().for_each(|id| _ = self.absent.entry(*id).or_insert(now));
     }
 
-    /// Time at which this server will have been silent for the patience.
+    /// Returns the time at which the server `id` will have been unresponsive for the `patience` timeout.
     pub(super) fn silent_at(&self, id: NodeId) -> Option<Instant> {
         let since = [self.asked.get(&id), self.absent.get(&id)].into_iter().flatten().min();
         since.map(|since| *since + self.timing.patience)
     }
 
-    /// Time until which a ballot with a quorum of promises waits for the others; it counts from the first call on.
+    /// Returns the deadline for further promises once a quorum has promised. The first call in a ballot starts the
+    /// timer.
     pub(super) fn gather_until(&mut self, now: Instant) -> Instant {
         *self.gather_until.get_or_insert(now + self.timing.retry)
     }
 
-    /// Lets the next question go out at once: it is another one.
+    /// Clears the resend timer so that a new request can be sent immediately.
     pub(super) fn ask_at_once(&mut self) {
         self.resend_at = None;
     }
 
-    /// True if it is time to ask; the next time is an interval later, and due.
+    /// Returns true if the ballot's request is due to be sent, and schedules the next resend.
     pub(super) fn try_ask(&mut self, now: Instant) -> bool {
         let is_time = self.resend_at.is_none_or(|at| at <= now);
         if is_time {
@@ -232,24 +236,24 @@ impl Pace {
         is_time
     }
 
-    /// The number of a question to a server for what it knows. It stays until it is answered, so that the answer to one of several
-    /// questions counts.
+    /// Returns the random number for a state request to the peer `id`. It is reused until the peer responds, so a
+    /// response to any retry is valid.
     pub(super) fn number_question(&mut self, id: NodeId) -> u64 {
         let Self { questions, rng, .. } = self;
         *questions.entry(id).or_insert_with(|| rng.random())
     }
 
-    /// A number that nobody can know.
+    /// Returns an unpredictable random number.
     pub(super) fn draw(&mut self) -> u32 {
         self.rng.random()
     }
 
-    /// True if this server was asked under this number, and has not answered.
+    /// Returns true if a state request with this number to the peer `id` is outstanding.
     pub(super) fn awaits(&self, id: NodeId, number: u64) -> bool {
         self.questions.get(&id) == Some(&number)
     }
 
-    /// True if this server was asked under this number; the question is answered then.
+    /// Completes the outstanding state request to the peer `id`. Returns false if there is none with this number.
     pub(super) fn take_answer(&mut self, id: NodeId, number: u64) -> bool {
         let is_asked = self.awaits(id, number);
         if is_asked {
@@ -258,13 +262,14 @@ impl Pace {
         is_asked
     }
 
-    /// Notes that these servers were just told all that is known here.
+    /// Records that these peers have just been sent the replicated state, which delays the next sync with them.
     pub(super) fn note_told(&mut self, ids: &[NodeId], now: Instant) {
         ids.iter().for_each(|id| _ = self.told.insert(*id, now));
     }
 
-    /// Those of these servers that are told of a cluster now, or asked for one: a few in each round of two intervals, first those that have
-    /// waited longest. Each has its next time a round later at the earliest.
+    /// Selects the peers among `ids` to synchronise with now. Each round lasts two `retry` intervals and contacts a few
+    /// peers, starting with those that have waited longest. No peer is contacted again until a round's length has
+    /// passed.
     pub(super) fn next_told(&mut self, ids: impl Iterator<Item = NodeId>, now: Instant) -> Vec<NodeId> {
         let pause = 2 * self.timing.retry;
         let mut waiting: Vec<_> = ids.map(|id| (self.told.get(&id).copied(), id)).collect();
@@ -284,7 +289,7 @@ impl Pace {
             return Vec::new();
         }
         if count < due {
-            // The dice decide among equals, or all nodes would choose the same.
+            // Break ties randomly, or all nodes would choose the same peers.
             waiting.shuffle(&mut self.rng);
             waiting.sort_by_key(|(told, _)| *told);
         }
@@ -310,7 +315,7 @@ mod tests {
     const TIMING: BallotTiming = BallotTiming::LAN;
     const MOMENT: Duration = Duration::from_millis(1);
 
-    /// Server `me` among three that could found.
+    /// Returns the timers of server `me`, one of three eligible founders.
     fn pace(me: usize) -> (Pace, Instant) {
         #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
         let now = Instant::now();
@@ -395,7 +400,7 @@ mod tests {
         }
     }
 
-    /// When each of sixty told all others at once, their bootstrap kept two processors busy for most of a minute.
+    /// Without this rate limit, bootstrapping sixty nodes keeps two CPUs busy for most of a minute.
     #[test]
     fn of_many_a_few_are_told_in_each_round_and_each_in_its_turn() {
         let round = 2 * TIMING.retry;

@@ -1,4 +1,4 @@
-//! Readiness to propose: every reason against a ballot of this server, and the servers that would take part.
+//! Checks the preconditions for starting a Paxos ballot, and finds the servers that are eligible to take part.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Instant};
 
@@ -16,19 +16,19 @@ use super::{
 };
 use crate::node::{NodeId, Role};
 
-/// The outcome of an assessment.
+/// The result of checking the preconditions for a ballot.
 #[derive(Debug)]
 pub(super) struct Readiness {
-    /// Reasons against a ballot. If empty, this server may propose, once that has been so for the settle time.
+    /// The unmet preconditions. This node may propose once the list has been empty for the settle time.
     pub(super) reasons: Vec<Reason>,
-    /// The servers that could found now, this one included.
+    /// The servers that are currently eligible as founders, including this one.
     pub(super) eligible: BTreeSet<NodeId>,
-    /// Time at which a reason ends by itself.
+    /// The earliest time at which one of the reasons expires.
     pub(super) wake: Option<Instant>,
 }
 
 impl Readiness {
-    /// Assesses the situation at `now`.
+    /// Checks all preconditions at the time `now`.
     pub(super) fn assess(situation: &Situation, agreement: &Agreement, now: Instant) -> Self {
         let record = agreement.record();
         let config = situation.config();
@@ -37,7 +37,7 @@ impl Readiness {
         let mut wake = None;
         reasons.extend(situation.fault().cloned());
         reasons.extend(record.doubt.map(Doubt::reason));
-        // The decision names the operator's founding that this server waits for.
+        // This only blocks the ballot. The decision reports the pending override instead.
         if record.pending().is_some() {
             reasons.push(Reason::AboutToAgree);
         }
@@ -46,7 +46,7 @@ impl Readiness {
         }
         let sightings = situation.sightings();
         let alive = sightings.nodes.values().filter(|node| node.is_alive());
-        // A cluster that another node knows is on the way here, unless it is over here.
+        // If a peer advertises a cluster, wait to learn about it, unless it is already known here as retired.
         let is_news = |id: &ClusterId| !record.knowledge.foundings.contains_key(id);
         if let Some(cluster_id) = alive.clone().filter_map(|node| node.cluster_id).find(is_news) {
             reasons.push(Reason::Learning { cluster_id });
@@ -106,7 +106,7 @@ fn weigh_servers(
     if !terms.counts(record.node_id()) {
         reasons.push(Reason::NotNamed);
     }
-    // A founding of named servers that is under way is finished by their majority.
+    // With `--founders`, a majority is enough to complete a configuration that was already accepted.
     let need = if record.accepted_now().is_some() { terms.quorum() } else { expect };
     if have < need {
         reasons.push(Reason::TooFewServers { have, need });
@@ -143,7 +143,7 @@ fn weigh_count(
     }
 }
 
-/// A silent address, with the time of its silence and the providers that list it.
+/// Describes an unanswered seed address, with how long it has been unresponsive and which providers list it.
 fn silent(situation: &Situation, addr: SocketAddr, now: Instant) -> SilentAddr {
     let listed = situation
         .sightings()
@@ -153,7 +153,7 @@ fn silent(situation: &Situation, addr: SocketAddr, now: Instant) -> SilentAddr {
     SilentAddr { addr, listed }
 }
 
-/// The reason that names every server and every silent address that makes the number too large.
+/// Builds the `too_many_servers` reason, listing every counted server and unanswered address.
 fn too_many(situation: &Situation, counted: &Counted, most: usize, now: Instant) -> Reason {
     let name = |(id, addr): (&NodeId, &SocketAddr)| {
         let name = situation.name_of(*id);
@@ -172,7 +172,7 @@ fn weigh_seeds(situation: &Situation, now: Instant, reasons: &mut Vec<Reason>) -
     let patience = config.timing.patience;
     let counts = |addr: &SocketAddr| situation.counted().silent.contains(addr);
     let unanswered = &situation.sightings().unanswered_seeds;
-    // An operator may have said that there is nobody any more.
+    // Skip addresses that an operator has declared gone.
     let unanswered: Vec<(&SocketAddr, Instant)> = unanswered
         .iter()
         .filter(|(addr, _)| counts(addr))

@@ -1,4 +1,5 @@
-//! The durable record of one server agent, saved before anything that depends on it is said.
+//! Defines an agent's persistent state (its record), which is saved before any message or decision that depends on it
+//! is released.
 
 use std::{collections::BTreeMap, ops::Deref};
 
@@ -26,29 +27,29 @@ use crate::{
     signing::{NodeKey, Signed},
 };
 
-/// The durable state of one server agent. Its id stands in the same record as its vote, so that a server that loses
-/// the vote is another server. A field that this version does not know is an error, not something to forget.
+/// The persistent bootstrap state of one agent. The key is stored with the Paxos votes, so an agent that loses its
+/// votes also loses its identity. Unknown fields are an error, so that an older version never silently drops state.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FoundingRecord {
-    /// This agent's key, from its first start on; its id is derived from it.
+    /// This agent's signing key, generated at its first start. The node id is derived from it.
     pub key: NodeKey,
-    /// Doubt about this record, for which this node votes no more under any name.
+    /// Evidence that this record was copied or rolled back. If set, the node no longer votes under any cluster name.
     #[serde(default)]
     pub doubt: Option<Doubt>,
-    /// The name of the cluster that the rest is about; `None` before the first start under a name.
+    /// The cluster name that the following fields belong to; `None` until the agent first starts with a name.
     pub cluster_name: Option<ClusterName>,
-    /// The highest ballot it promised to keep to; it never goes back.
+    /// The highest Paxos ballot that this node has promised. It never decreases.
     pub promised: Option<Ballot>,
-    /// The founding it accepted last.
+    /// The initial configuration that this node last accepted.
     pub accepted: Option<Accepted>,
-    /// Its knowledge of clusters of this name, each part with whose word it is.
+    /// The replicated state about clusters with this name. Each entry is signed by its author.
     pub knowledge: Knowledge,
-    /// Notes of what was said to the server beside it.
+    /// The local server's start history.
     pub notes: Option<Notes>,
-    /// Parts that belong to other names, from times when `--cluster` was another.
+    /// State set aside from earlier runs with a different `--cluster` name.
     pub shelved: BTreeMap<ClusterName, Shelf>,
-    /// Nodes whose words count here: of the configuration, and not on disk.
+    /// Whether operator directives from other nodes are trusted. Comes from the configuration and is not saved.
     #[serde(skip)]
     pub words: Words,
 }
@@ -68,7 +69,8 @@ pub struct Shelf {
 }
 
 impl Shelf {
-    /// True if this node has voted for nothing, said nothing, and is named nowhere.
+    /// Returns true if the node `me` has not voted, has no start history, has reported nothing, and is not listed as a
+    /// founder or voter.
     fn is_without(&self, me: NodeId) -> bool {
         let Self { promised, accepted, knowledge, notes } = self;
         let is_silent = knowledge.reports.get(&me).is_none_or(|report| {
@@ -83,31 +85,31 @@ impl Shelf {
     }
 }
 
-/// Everything that a node must not forget, in one file: its epoch, its id and its votes. Losing the file makes a new
-/// node; copying it makes two nodes with one id.
+/// The content of a node's state file: its epoch, identity and votes. Losing the file creates a new node; copying it
+/// creates two nodes with the same id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeRecord {
-    /// Its latest start.
+    /// The epoch of the agent's latest start.
     pub epoch: Epoch,
-    /// Its id and its part in the founding.
+    /// The node's key and bootstrap state.
     pub founding: FoundingRecord,
 }
 
-/// A founding that this agent accepted, in which ballot, and on which terms.
+/// A Paxos accept: the initial configuration that this agent accepted, with the ballot and its settings.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Accepted {
     /// The ballot it was accepted in.
     pub ballot: Ballot,
-    /// The terms of that ballot.
+    /// The `--bootstrap-expect` or `--founders` setting of that ballot.
     pub terms: Terms,
-    /// The founding.
+    /// The accepted configuration.
     pub founding: Founding,
 }
 
 impl FoundingRecord {
-    /// The record of a server that has never taken part in anything.
+    /// Creates the empty record of a new node.
     pub fn blank(key: NodeKey) -> Self {
         Self {
             key,
@@ -122,8 +124,8 @@ impl FoundingRecord {
         }
     }
 
-    /// The record of this server after it has given up its id and every vote: another server, which says so of the first, and
-    /// `by` whom. An id is not retired while another process has it: then nobody is given.
+    /// Returns the record after a reset: a new identity with no votes. If `by` names the operator, it includes a signed
+    /// retirement of the old id. Callers pass `None` while another process uses that id, so that it is not retired.
     pub(super) fn retired(&self, key: NodeKey, by: Option<Speaker>) -> Self {
         let mut next = Self { cluster_name: self.cluster_name.clone(), ..Self::blank(key) };
         next.knowledge.retired.clone_from(&self.knowledge.retired);
@@ -135,8 +137,8 @@ impl FoundingRecord {
         next
     }
 
-    /// The record of a new node in this one's place, which keeps what was learnt, if this one has given no vote, has reported nothing,
-    /// and has no place in any list: nobody misses it.
+    /// Returns this record under a new key, keeping the state learned from peers. Returns `None` if the old identity
+    /// matters: it has voted, has reported something, or is listed as a founder or voter.
     pub fn afresh(&self, key: NodeKey) -> Option<Self> {
         let me = self.node_id();
         let shelf = Shelf {
@@ -157,7 +159,7 @@ impl FoundingRecord {
         Some(next)
     }
 
-    /// This agent's id.
+    /// Returns this agent's node id.
     pub fn node_id(&self) -> NodeId {
         self.key.id()
     }
@@ -167,8 +169,9 @@ impl FoundingRecord {
         Some(self.reading().former_ids().own()?.former_id)
     }
 
-    /// Lays away what belongs to another name than `name`, and takes out what belongs to it. What belongs to no name yet belongs
-    /// to this one from now on. `words` says whose count.
+    /// Switches the record to the cluster name `name`: sets aside the state of the previous name and restores any that
+    /// was kept for this one. State that has no name yet is assigned to `name`. `words` sets whether other nodes'
+    /// operator directives are trusted.
     #[must_use]
     pub(super) fn under(mut self, name: &ClusterName, words: Words) -> Self {
         self.words = words;
@@ -187,46 +190,48 @@ impl FoundingRecord {
         Self { promised, accepted, knowledge, notes, ..self }
     }
 
-    /// True if this node has promised or accepted anything under this name.
+    /// Returns true if this node has made a Paxos promise or accept under the current cluster name.
     pub(super) fn has_voted(&self) -> bool {
         self.promised.is_some() || self.accepted.is_some()
     }
 
-    /// The notes about the server in this cluster.
+    /// Returns the local server's start history, if it belongs to this cluster.
     pub(super) fn notes_of(&self, cluster_id: ClusterId) -> Option<&Notes> {
         self.notes.as_ref().filter(|notes| notes.cluster_id == cluster_id)
     }
 
-    /// The notes about the server in this cluster, to add to; those of another cluster end.
+    /// Returns the local server's start history in this cluster for updating, creating it if needed. Any history for
+    /// another cluster is discarded.
     pub(super) fn notes_mut(&mut self, cluster_id: ClusterId) -> &mut Notes {
         self.notes.take_if(|notes| notes.cluster_id != cluster_id);
         self.notes.get_or_insert_with(|| Notes::new(cluster_id))
     }
 
-    /// The knowledge here, as this node reads it.
+    /// Returns a view that interprets the replicated state from this node's perspective.
     pub(super) fn reading(&self) -> Reading<'_> {
         Reading { knowledge: &self.knowledge, me: self.node_id(), words: self.words }
     }
 
-    /// The clusters that stand, as they are seen here.
+    /// Computes the clusters that are active from this node's perspective.
     pub(super) fn standing(&self) -> Standing<'_> {
         Standing::of(self.reading(), self.held())
     }
 
-    /// True if this founding is news, and there is room for it. For the one that this node has accepted there is always.
+    /// Returns true if this initial configuration is new and may be stored. The size limit does not apply to the one
+    /// that this node accepted.
     pub(super) fn wants_founding(&self, id: ClusterId) -> bool {
         let is_accepted = self.accepted_id() == Some(id);
         self.knowledge.wants_founding(id) || is_accepted && !self.knowledge.foundings.contains_key(&id)
     }
 
-    /// The founding that this node has accepted, if it is proven there and not known to be here.
+    /// Returns a peer's certificate for the configuration that this node accepted, if this node does not have it yet.
     pub(super) fn missed<'a>(&self, theirs: &'a Knowledge, name: &ClusterName) -> Option<&'a Certificate> {
         let accepted = self.accepted_id()?;
         let proven = theirs.foundings.get(&accepted).filter(|_| self.wants_founding(accepted))?;
         (proven.id() == accepted && proven.cluster() == name).then_some(proven)
     }
 
-    /// True if this node has itself accepted this founding.
+    /// Returns true if this node itself accepted the initial configuration `id`.
     pub(super) fn has_accepted(&self, id: ClusterId) -> bool {
         let is_signed = |proof: &Certificate| {
             proof.acceptances().iter().any(|acceptance| acceptance.signer() == self.node_id())
@@ -239,12 +244,13 @@ impl FoundingRecord {
         self.accepted.as_ref().map(|accepted| accepted.founding.id())
     }
 
-    /// True if any cluster stands.
+    /// Returns true if any cluster is active.
     pub(super) fn knows_cluster(&self) -> bool {
         !self.standing().clusters.is_empty()
     }
 
-    /// The cluster of which the server here is, unless this node has accepted an override that ends it.
+    /// Returns the cluster that the local server belongs to, unless it was replaced by a completed override that this
+    /// node accepted.
     fn held(&self) -> Option<ClusterId> {
         let noted = self.notes.as_ref().filter(|notes| notes.is_own()).map(|notes| notes.cluster_id);
         let group = self.own_report().and_then(|report| report.group.as_ref());
@@ -257,18 +263,19 @@ impl FoundingRecord {
         (!self.knowledge.foundings.values().any(|founding| ends(founding))).then_some(held)
     }
 
-    /// Number of the last start of a server of this cluster: noted here, or reported by any agent that stood beside it.
+    /// Returns the highest progress counter known for a server in this cluster, from the local start history or any
+    /// agent's report.
     pub(super) fn last_start(&self, server_id: &ServerId, cluster_id: ClusterId) -> Option<u64> {
         let noted = self.notes_of(cluster_id).and_then(|notes| notes.start_of(server_id));
         noted.max(self.reading().last_start(server_id, cluster_id))
     }
 
-    /// The operator's founding that this node has accepted and that others have not.
+    /// Returns an operator override that this node has accepted but that is still waiting for other founders.
     pub(super) fn pending(&self) -> Option<&Founding> {
         offer::pending(&self.knowledge, self.node_id(), &Spoken::weigh(&self.knowledge.words))
     }
 
-    /// The report of this node.
+    /// Returns this node's own report about its local server.
     pub(super) fn own_report(&self) -> Option<&Report> {
         self.knowledge.reports.get(&self.node_id()).map(Deref::deref)
     }
@@ -279,8 +286,8 @@ impl FoundingRecord {
         self.own_report().is_none_or(|own| own.number <= report.number && own != report)
     }
 
-    /// Restores to a rolled-back record what a peer remembers about the local server. Returns the holding to publish, which keeps
-    /// the higher progress so that a second rollback to the same snapshot is detected too.
+    /// Restores to a rolled-back record what a peer remembers about the local server. Returns the data description to
+    /// publish, which keeps the higher progress counter so that a second rollback to the same snapshot is detected too.
     pub(super) fn restore_progress(&mut self, remembered: &Holding) -> Holding {
         let notes = self.notes_mut(remembered.cluster_id);
         notes.begun = true;
@@ -296,7 +303,8 @@ impl FoundingRecord {
         own.filter(is_ahead).unwrap_or(remembered).clone()
     }
 
-    /// Changes the report of this node. It gets the next number if that changes anything.
+    /// Applies `change` to this node's report. If the content changes, increments the sequence number and signs the
+    /// report again.
     pub(super) fn report(&mut self, change: impl FnOnce(&mut Report)) {
         let Some(name) = self.cluster_name.clone() else { return };
         let before = self.own_report().cloned().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The report of one agent about the server beside it: that server's own words, with the reporter's name on them.
+//! Defines the report that each agent signs and replicates about its local server's data and cluster.
 
 use std::collections::BTreeMap;
 
@@ -12,36 +12,36 @@ use crate::{
     signing::{Domain, Statement},
 };
 
-/// The last number that a report may have, so that no message uses up the numbers.
+/// Upper bound on sequence numbers in a report, so that no message can exhaust their range.
 const LAST_NUMBER: u64 = 1 << 48;
-/// Most answers to operators' foundings: as many as foundings are kept.
+/// Maximum number of replies to operator overrides, equal to the limit on stored initial configurations.
 const MAX_CONSENTS: usize = 16;
-/// Most voters in one list.
+/// Maximum number of voters in a list.
 const MAX_VOTERS: usize = 64;
 
-/// The last word of one reporter. It replaces all that the reporter said before.
+/// An agent's replicated report about its local server. It replaces all of that agent's earlier reports.
 #[derive(
     Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct Report {
-    /// Number of this word among those of its reporter; the highest is the last.
+    /// Sequence number among this agent's reports. The highest one wins.
     #[n(0)]
     pub number: u64,
-    /// The server, while it holds data of a cluster.
+    /// The data that the local server holds, if it has any.
     #[n(1)]
     pub holds: Option<Holding>,
-    /// The group that the server says exists.
+    /// The running cluster that the local server has reported.
     #[n(2)]
     pub group: Option<GroupReport>,
-    /// The reporter's answers to operators' foundings.
+    /// This agent's replies to operator overrides.
     #[n(3)]
     #[serde(default)]
     pub consents: BTreeMap<ClusterId, Consent>,
 }
 
-/// A server that holds data of a cluster.
+/// A statement that a server holds data of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
@@ -49,23 +49,23 @@ pub struct Holding {
     /// The server.
     #[cbor(n(0), with = "cbor::server_id")]
     pub server_id: ServerId,
-    /// The cluster of its data.
+    /// The cluster that the data belongs to.
     #[n(1)]
     pub cluster_id: ClusterId,
-    /// Number of its last start, if somebody counts them.
+    /// The server's progress counter (start count or log index), if it has one.
     #[n(2)]
     #[serde(default)]
     pub starts: Option<u64>,
 }
 
 impl Holding {
-    /// True if both are of the same data, whenever they were said.
+    /// Returns true if both describe the same server and cluster, regardless of the progress counter.
     pub(super) fn is_of_the_same_server(&self, other: &Self) -> bool {
         self.server_id == other.server_id && self.cluster_id == other.cluster_id
     }
 }
 
-/// A server's report that its group exists, and of its voters.
+/// The replicated form of a server's report that its cluster is running, with the voter list.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
@@ -76,39 +76,41 @@ pub struct GroupReport {
     /// Version of the list of voters.
     #[n(1)]
     pub index: ListIndex,
-    /// The voters, each once; empty if the server did not name them.
+    /// The voters, without duplicates; empty if the server did not list them.
     #[n(2)]
     pub voters: Vec<Voter>,
-    /// The report that counted for the reporter when its server said this.
+    /// The peer's report whose voter list was in effect at this agent when its server reported. Used to refute
+    /// uncommitted lists.
     #[n(3)]
     pub heard: Option<Heard>,
-    /// The operator's word on the voters since which the server is one of them.
+    /// The latest operator-set voter list that this report builds on.
     #[n(4)]
     #[serde(default)]
     pub generation: Generation,
-    /// The highest number that the reporter's server has ever listed; `None` where members have none.
+    /// The highest member number that the server has ever listed; `None` if it does not number its members.
     #[n(5)]
     #[serde(default)]
     pub highest_number: Option<u16>,
 }
 
-/// An operator's word on the voters of a group: reports of an earlier generation count no more.
+/// The generation of a voter list, which advances each time an operator sets the voters. Reports from earlier
+/// generations are ignored.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct Generation {
-    /// Number of the word; 0 for none.
+    /// The generation number; 0 if no operator has set the voters.
     #[n(0)]
     pub number: u64,
-    /// Digest of the voters that it named: two operators who have not seen each other may have named others.
+    /// Digest of the voters that the operator named. It distinguishes concurrent commands that named different voters.
     #[n(1)]
     pub named: Option<ClusterId>,
 }
 
 impl Generation {
-    /// The word after this one, which names these voters.
+    /// Returns the next generation, for an operator command that names these voters.
     pub(super) fn next(self, voters: &[Voter]) -> Self {
         let mut names: Vec<String> = voters
             .iter()
@@ -120,14 +122,14 @@ impl Generation {
     }
 }
 
-/// Version of a list of voters. One that the server gives goes before all that reporters have numbered themselves.
+/// Version of a voter list. Any version supplied by a server outranks all versions assigned by agents.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct ListIndex {
-    /// Set if the server gave it, such as the log index of its configuration.
+    /// True if the server supplied the version, such as the log index of its configuration.
     #[n(0)]
     pub is_given: bool,
     /// The version itself.
@@ -135,17 +137,17 @@ pub struct ListIndex {
     pub value: u64,
 }
 
-/// A report that a reporter had heard of.
+/// A reference to one report, by its author and sequence number.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct Heard {
-    /// Its reporter.
+    /// The agent that published the report.
     #[cbor(n(0), with = "cbor::node_id")]
     pub reporter: NodeId,
-    /// Its number.
+    /// The report's sequence number.
     #[n(1)]
     pub number: u64,
 }
@@ -155,7 +157,7 @@ impl Statement for Report {
 }
 
 impl Report {
-    /// True if the report keeps the bounds that every honest one does.
+    /// Returns true if the report's sizes and counters are within the limits that every honest agent observes.
     pub(super) fn is_sound(&self) -> bool {
         let fits = |group: &GroupReport| {
             let own = group.index.is_given || group.index.value < LAST_NUMBER;
@@ -169,7 +171,7 @@ impl Report {
             && self.group.as_ref().is_none_or(fits)
     }
 
-    /// The clusters that this report says exist.
+    /// Returns the clusters that exist according to this report.
     pub(super) fn claims(&self) -> impl Iterator<Item = ClusterId> {
         let held = self.holds.as_ref().map(|holding| holding.cluster_id);
         let group = self.group.as_ref().map(|group| group.cluster_id);

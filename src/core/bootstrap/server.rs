@@ -1,4 +1,5 @@
-//! The server beside the agent: its attestation of itself, and its report that its group exists.
+//! Defines the local server's reports to its agent: one about its own data, and one about its running cluster and
+//! voters.
 
 use std::fmt;
 
@@ -9,66 +10,68 @@ use super::{
 };
 use crate::node::{EndpointName, NodeId};
 
-/// The server's word about itself.
+/// The local server's report of its identity and data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerReport {
-    /// Its id; it keeps that beside its data.
+    /// The server's id, which it stores with its data.
     pub server_id: ServerId,
-    /// True if it holds data of a cluster.
+    /// True if the server has data of a cluster.
     pub has_state: bool,
-    /// The cluster of that data, if it knows.
+    /// The cluster that the data belongs to, if the server knows it.
     pub cluster_id: Option<ClusterId>,
-    /// Set if it will not say so again: its silence then tells nothing about whether it runs.
+    /// True for a one-off report. The absence of further reports then does not mean that the server has stopped.
     pub once: bool,
-    /// Number that only grows with its data: of its last start, which lies beside that, or of the last entry in its log; `None` if there is
-    /// none.
+    /// A progress counter that only grows with the data: the start count stored with it, or the last log index. `None`
+    /// if the server has no counter.
     pub starts: Option<u64>,
-    /// Set if nothing was written into its data directory since its last start: that has failed.
+    /// True if nothing was written to the data directory since the server's last start, which means that the start
+    /// failed.
     pub unwritten: bool,
 }
 
 impl ServerReport {
-    /// The report of a blank server of which nothing else is known, and which goes on reporting.
+    /// Creates a periodic report for a server that has no data.
     pub fn blank(server_id: ServerId) -> Self {
         Self { server_id, has_state: false, cluster_id: None, once: false, starts: None, unwritten: false }
     }
 
-    /// The report of a server that runs with its data.
+    /// Creates a periodic report for a server that is running with its data.
     pub fn running(server_id: ServerId, cluster_id: Option<ClusterId>, starts: Option<u64>) -> Self {
         Self { has_state: true, cluster_id, starts, ..Self::blank(server_id) }
     }
 }
 
-/// A server's report that its group exists, and of its voters.
+/// A server's report that its cluster is running, with the current voters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EstablishedReport {
     /// The cluster.
     pub cluster_id: ClusterId,
     /// Version of the list of voters, such as the log index of the configuration; `None` if the server has none.
     pub config_index: Option<u64>,
-    /// The voters; empty if the server does not name them.
+    /// The voters; empty if the server does not list them.
     pub voters: Vec<VoterReport>,
-    /// The highest number that any of its members has, those without a vote included; `None` where they have none.
+    /// The highest member number in use, including learners; `None` if the server does not number its members.
     pub highest_number: Option<u16>,
-    /// Set to bring a cluster under agents that did not found it, though no server with data has attested itself.
+    /// True to adopt a cluster that the agents did not bootstrap, even if the local server has not reported having
+    /// data. For a known cluster, it makes this voter list supersede all earlier ones.
     pub adopt: bool,
 }
 
-/// A voter of a report.
+/// One voter in a server's report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VoterReport {
     /// The voter.
     pub voter: VoterRef,
-    /// The number by which the server knows it; `None` leaves that which it was founded with.
+    /// The server's member number for this voter; `None` keeps the number that it already has.
     pub number: Option<u16>,
 }
 
-/// A voter, by whatever the server knows of it.
+/// A reference to a voter, in whichever form the server knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VoterRef {
     /// By its agent's id.
     Id(NodeId),
-    /// By its number, which a founder has from the founding, and any other by an earlier report.
+    /// By its member number, from the initial configuration or an earlier report.
     Ordinal(u16),
     /// By one of its endpoints.
     Endpoint(EndpointName, String),
@@ -90,10 +93,10 @@ impl fmt::Display for VoterRef {
     }
 }
 
-/// A report that is not taken in; it changes nothing.
+/// The reason why a server's cluster report was rejected. A rejected report is not stored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReportRefused {
-    /// The report is about another cluster than the one that is known here.
+    /// The report is about a different cluster from this agent's.
     #[error(
         "the server reports cluster {reported}, but this agent is of cluster {known}: report {known}, or give this server an \
          empty data directory"
@@ -104,22 +107,22 @@ pub enum ReportRefused {
         /// The cluster that is known.
         known: ClusterId,
     },
-    /// No cluster is known here, and the server is not known to hold data of one.
+    /// No cluster is known, and the local server has not reported having data.
     #[error(
         "no cluster is known here, and no server with data has attested itself: to bring cluster {0} under this agent, \
          report it once more with \"adopt\":true"
     )]
     Unknown(ClusterId),
-    /// The word of this agent on the voters would not count.
+    /// This agent has no authority over the voter list, because its server is neither a founder nor a voter.
     #[error(
         "this agent stands beside none of the founders and voters of cluster {0}, so that its word on them does not count: say it at \
          one of those that `chronik-agent bootstrap` lists"
     )]
     NotNamed(ClusterId),
-    /// The report names a number that nobody has.
+    /// The report refers to a member number that no founder or voter has.
     #[error("the cluster has no founder or voter {0}: name it by id or endpoint")]
     NoSuchOrdinal(u16),
-    /// Two of the references mean one voter.
+    /// Two references resolve to the same voter.
     #[error("voters {first} and {second} are the same server: name each voter once")]
     SameVoter {
         /// The first reference.
@@ -127,16 +130,17 @@ pub enum ReportRefused {
         /// The second one.
         second: VoterRef,
     },
-    /// Two voters have one number.
+    /// Two voters have the same member number.
     #[error("two voters have number {0}: give each its own")]
     SameNumber(u16),
-    /// More than one server announces an endpoint.
+    /// More than one server advertises the endpoint that identifies a voter.
     #[error("voter {0} may be any of several servers, which all announce that endpoint: name it by id")]
     Ambiguous(VoterRef),
 }
 
 impl EstablishedReport {
-    /// The voters of this report in `cluster`. `known` are the servers as gossip knows them now.
+    /// Resolves the report's voter references to voters of `cluster`. `known` holds the nodes currently known to
+    /// gossip.
     pub(super) fn resolve(&self, cluster: &Cluster, known: &[&Founder]) -> Result<Vec<Voter>, ReportRefused> {
         let mut voters: Vec<(Voter, &VoterRef)> = Vec::new();
         for VoterReport { voter: reference, number } in &self.voters {

@@ -1,4 +1,4 @@
-//! The founding as readers see it.
+//! Defines the bootstrap status that is published to the API and to library callers.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -8,35 +8,36 @@ use super::{
 };
 use crate::node::NodeId;
 
-/// The decision, and the cluster as it is known here.
+/// A snapshot of the bootstrap state: the decision, the cluster and related details.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
-    /// Grows with every change.
+    /// A version number that increases with every change.
     pub index: u64,
-    /// The one decision, as far as it is on disk.
+    /// The decision for the local server, computed from the saved record.
     pub decision: Decision,
-    /// The cluster that is known, as far as it is on disk.
+    /// This node's cluster, according to the saved record.
     pub cluster: Option<Cluster>,
-    /// The proof that servers agreed on it; `None` if it was not founded here.
+    /// The certificate for the cluster's initial configuration; `None` if it has none, as for an adopted cluster.
     pub certificate: Option<Arc<Certificate>>,
-    /// The co-located server, if it has attested itself.
+    /// The local server, if it has reported itself.
     pub server: Option<Server>,
-    /// The reason for which the record of this agent cannot be relied on, if there is one.
+    /// The reason why this agent's persistent state cannot be read, trusted or written, if any.
     pub fault: Option<Reason>,
-    /// Things to see to beside a decision that can be carried out.
+    /// Warnings that need attention but do not prevent the server from acting on the decision.
     pub remarks: Vec<Reason>,
-    /// The operators' foundings that are known, with those that have not accepted them.
+    /// The known operator overrides, each with the founders that have not accepted it.
     pub offers: Vec<Offer>,
-    /// The words of operators on clusters, and on agents that are gone for good and have not answered since.
+    /// The operator directives about clusters, and those that declare a node or address gone if it is not responding
+    /// now.
     pub words: Vec<Uttered>,
-    /// The agent beside each server that holds data of the cluster.
+    /// The agent of each server that holds data of the cluster.
     pub holders: BTreeMap<ServerId, NodeId>,
-    /// The agent beside the leader, as far as it has said a word about the server here of late.
+    /// The leader's agent, if it has recently sent an admission status for the local server.
     pub admits: Option<NodeId>,
 }
 
 impl Status {
-    /// Takes `next` as the new state; the index grows if it differs.
+    /// Replaces the status with `next`. If anything changed, increments the index and returns true.
     pub fn update(&mut self, next: Self) -> bool {
         let next = Self { index: self.index, ..next };
         let changed = *self != next;
@@ -44,7 +45,8 @@ impl Status {
         changed
     }
 
-    /// The decision for the server of this id: another one than the server that runs beside this agent has to wait.
+    /// Returns the decision for the server `asker`. It must wait if a different server is already running with this
+    /// agent.
     pub fn decision_for(&self, asker: Option<&ServerId>) -> Decision {
         match (asker, &self.server) {
             (Some(asker), Some(running)) if running.excludes(asker) => {
@@ -56,17 +58,17 @@ impl Status {
     }
 }
 
-/// The co-located server.
+/// The last known state of the local server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Server {
-    /// Its last report on itself.
+    /// The server's latest report.
     pub report: ServerReport,
-    /// True if that was recent enough for it to count as running; `None` if it reports itself only once.
+    /// Whether the report is recent enough for the server to count as running; `None` for a one-off report.
     pub up: Option<bool>,
 }
 
 impl Server {
-    /// True if another server than this one may not be started, because this one runs.
+    /// Returns true if the server `other` must not start because this one is running under a different id.
     pub fn excludes(&self, other: &ServerId) -> bool {
         self.up == Some(true) && self.report.server_id != *other
     }

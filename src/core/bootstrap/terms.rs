@@ -1,4 +1,4 @@
-//! The terms on which a server takes part: the number of the founders, or their ids.
+//! Defines a server's bootstrap settings (its terms): the expected number of founders, or their ids.
 
 use std::{collections::BTreeSet, num::NonZeroU16};
 
@@ -9,17 +9,17 @@ use sha2::{Digest as _, Sha256};
 use super::{cbor, digest};
 use crate::node::NodeId;
 
-/// Most founders of a cluster: far more than any server has voters.
+/// Maximum number of founders, far above the number of voters in any real cluster.
 pub const MOST_FOUNDERS: usize = 64;
 
-/// The value of `--bootstrap-expect` or `--founders`. Servers agree only with servers of the same terms, because a
-/// quorum under one need not meet a quorum under another.
+/// The value of `--bootstrap-expect` or `--founders`. Servers take part in the same ballot only if their values are
+/// equal, because quorums under different values need not overlap.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Terms {
-    /// Any servers of this number found, and any of this number are a quorum.
+    /// `--bootstrap-expect N`: any N servers may be the founders, and any N form a quorum.
     Count(NonZeroU16),
-    /// Exactly these servers found, and a majority of them is a quorum.
+    /// `--founders`: exactly these servers are the founders, and a majority of them forms a quorum.
     Named(NamedFounders),
 }
 
@@ -28,7 +28,7 @@ pub enum Terms {
 #[serde(try_from = "BTreeSet<NodeId>", into = "BTreeSet<NodeId>")]
 pub struct NamedFounders(BTreeSet<NodeId>);
 
-/// Error: a list of founders that is empty or too long.
+/// The error for a list of founders that is empty or too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a list of founders names at least one server and at most {MOST_FOUNDERS}")]
 pub struct NoFounders;
@@ -48,14 +48,14 @@ impl From<NamedFounders> for BTreeSet<NodeId> {
 }
 
 impl NamedFounders {
-    /// The servers, ordered by id.
+    /// Returns the founders' ids in ascending order.
     pub fn ids(&self) -> &BTreeSet<NodeId> {
         &self.0
     }
 }
 
 impl Terms {
-    /// The number of founders.
+    /// Returns the number of founders.
     pub fn expect(&self) -> usize {
         match self {
             Self::Count(count) => usize::from(count.get()),
@@ -63,10 +63,10 @@ impl Terms {
         }
     }
 
-    /// The number of promises, and of accepts, that completes a ballot once a founder is silent.
+    /// Returns the number of promises, and of accepts, that completes a ballot when a founder is unresponsive.
     ///
-    /// Any two quorums share a server: of a count, as long as at most [`Terms::most_servers`] take part; of a named
-    /// list, always.
+    /// With named founders, any two quorums overlap. With a count, they overlap as long as at most
+    /// [`Terms::most_servers`] servers take part.
     pub fn quorum(&self) -> usize {
         match self {
             Self::Count(_) => self.expect(),
@@ -74,7 +74,8 @@ impl Terms {
         }
     }
 
-    /// The largest number of servers under which any two quorums share one; `None` if the founders are named.
+    /// Returns the maximum number of servers for which any two quorums overlap (2N - 1), or `None` if the founders are
+    /// named.
     pub fn most_servers(&self) -> Option<usize> {
         match self {
             Self::Count(_) => Some(2 * self.expect() - 1),
@@ -82,7 +83,8 @@ impl Terms {
         }
     }
 
-    /// A number that differs for different lists of named founders; `None` if they are only counted.
+    /// Returns a digest of the named founders, for comparing lists between nodes, or `None` if only their number is
+    /// set.
     pub fn named_digest(&self) -> Option<u64> {
         let Self::Named(NamedFounders(ids)) = self else { return None };
         let mut hash = Sha256::new();
@@ -90,7 +92,8 @@ impl Terms {
         Some(u64::from_be_bytes(digest::first(hash)))
     }
 
-    /// True if this server's promises and accepts count.
+    /// Returns true if the server `id` may vote: any server with `--bootstrap-expect`, and only a named one with
+    /// `--founders`.
     pub fn counts(&self, id: NodeId) -> bool {
         match self {
             Self::Count(_) => true,
@@ -99,7 +102,7 @@ impl Terms {
     }
 }
 
-/// A map of one entry: 0 the count, 1 the named ids.
+/// Encoded as a map with one entry: key 0 for a count, or key 1 for a list of ids.
 impl<C> Encode<C> for Terms {
     fn encode<W: encode::Write>(
         &self,
