@@ -91,8 +91,9 @@ impl FoundingRecord {
             .filter(|accepted| !is_over(&accepted.founding) && !self.is_superseded(accepted))
     }
 
-    /// True if a vote from before the migration no longer binds: its outcome is known, or the founders were named and all have
-    /// migrated. A vote on a list of former ids cannot be completed, but a named founder that decided it would have reported so.
+    /// Returns true if a vote from before the migration no longer binds: its outcome is known, or the founders were
+    /// named and all have migrated. A vote on a list of former ids cannot be completed, but a named founder that
+    /// decided it would have reported so.
     fn is_superseded(&self, Accepted { terms, founding, .. }: &Accepted) -> bool {
         let ids = self.reading().former_ids();
         let have_migrated = || founding.ids().all(|id| ids.claimants(id).next().is_some());

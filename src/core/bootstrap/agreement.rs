@@ -73,7 +73,8 @@ impl Agreement {
         self.refused.as_ref()
     }
 
-    /// Drops the last refusal if it rests on addresses among `seeds` that this server no longer counts.
+    /// Clears the last too-many-servers refusal if it depended on addresses among `seeds` that this node no longer
+    /// counts.
     pub(super) fn review_refusal(&mut self, seeds: &BTreeSet<SocketAddr>, part: &Participation<'_>) {
         self.refused.take_if(|refused| {
             refused.silent.retain(|addr| !seeds.contains(addr) || part.counted.silent.contains(addr));

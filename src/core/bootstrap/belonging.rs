@@ -26,8 +26,8 @@ pub(super) fn meant(
     Facts { saved, situation, standing }.meant()
 }
 
-/// True if an override posted on this join-only agent names only join-only servers, although another server is alive that
-/// may bootstrap or is a voter. It would create a second cluster next to that server's.
+/// Returns true if an override issued at this join-only agent names only join-only servers, although another server is
+/// alive that may bootstrap or is a voter. It would create a second cluster next to that server's.
 pub(super) fn bypasses_founders(
     founders: &BTreeSet<NodeId>,
     situation: &Situation,
@@ -55,8 +55,8 @@ impl Facts<'_> {
         self.own().or_else(only).or_else(|| self.unchallenged())
     }
 
-    /// The cluster of which this node is a founder, if its only rivals are overrides by live join-only members whose servers
-    /// have not started. Older agents accept such overrides.
+    /// Returns the cluster of which this node is a founder, if its only rivals are overrides by live join-only members
+    /// whose servers have not started. Older agents accept such overrides.
     fn unchallenged(&self) -> Option<ClusterId> {
         let Self { saved, situation, standing } = self;
         let only_joins = |id| situation.is_in_view(id) && !situation.counted().ids.contains_key(&id);
@@ -69,8 +69,8 @@ impl Facts<'_> {
         (rest.next().is_none() && founding.founder(saved.node_id()).is_some()).then(|| founding.id())
     }
 
-    /// True if the local server has data and nothing links that data to this cluster. Joining could discard the data or
-    /// merge two clusters.
+    /// Returns true if the local server has data and nothing links that data to this cluster. Joining could discard the
+    /// data or merge two clusters.
     pub(super) fn holds_unidentified_data(&self, cluster: &Cluster) -> bool {
         let Self { saved, situation, standing } = self;
         let Some(server) = situation.server().filter(|it| it.has_state && it.cluster_id.is_none()) else {
@@ -136,8 +136,8 @@ impl Facts<'_> {
             || saved.notes_of(cluster.id).is_some_and(Notes::is_own)
     }
 
-    /// The address of a live agent that was migrated from a copy of this node's record. Without a gossip key any host can claim
-    /// that, so it does not hold back a server that has data.
+    /// Returns the address of a live agent that was migrated from a copy of this node's record. Without a gossip key
+    /// any host can claim that, so it does not hold back a server that has data.
     pub(super) fn namesake(&self) -> Option<SocketAddr> {
         let Self { saved, situation, .. } = self;
         let applies = saved.words == Words::Everywhere || !situation.server_holds_data();

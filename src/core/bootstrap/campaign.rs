@@ -56,7 +56,7 @@ impl Campaign {
         self.ballot
     }
 
-    /// True if any quorum may complete the ballot.
+    /// Returns true if any quorum may complete the ballot, without every founder.
     pub(super) fn is_relaxed(&self) -> bool {
         self.is_relaxed
     }

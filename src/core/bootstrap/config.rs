@@ -22,19 +22,19 @@ pub struct Config {
     pub zone: Option<String>,
     /// The expected number or ids of the founders; `None` if this agent never bootstraps a cluster.
     pub terms: Option<Terms>,
-    /// Whether this agent may bootstrap a cluster or only join one.
+    /// This agent's permission to bootstrap a cluster, or only to join one.
     pub admission: Admission,
-    /// How this kind of server is added to an existing cluster.
+    /// The way in which this kind of server is added to an existing cluster.
     pub entry: Entry,
     /// Treatment of a seed that does not answer.
     pub seed_gate: SeedGate,
-    /// Whether operator directives from other nodes are trusted, which requires a gossip encryption key.
+    /// The scope of operator directives. Those from other nodes are trusted only with a gossip encryption key.
     pub words: Words,
     /// The timeouts and backoff for ballots.
     pub timing: BallotTiming,
 }
 
-/// Whether an agent may bootstrap a new cluster or only join an existing one.
+/// An agent's permission to bootstrap a new cluster, or only to join an existing one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
     /// Bootstrap a cluster, or join one that already exists.

@@ -168,7 +168,7 @@ impl Founding {
         founding
     }
 
-    /// A configuration from a `record 1`, with the id that it was stored under.
+    /// Rebuilds a configuration from the old `record 1` state format, with the id that it was stored under.
     pub(super) fn stored(
         id: ClusterId,
         ballot: Ballot,
@@ -178,7 +178,7 @@ impl Founding {
         Self { id, ballot, founders, operator }
     }
 
-    /// True if it was proposed before nodes had keys.
+    /// Returns true if this configuration was proposed before nodes had keys.
     pub fn is_legacy(&self) -> bool {
         self.ballot.node.is_legacy()
     }

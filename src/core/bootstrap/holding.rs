@@ -22,9 +22,10 @@ pub(super) fn attribute(
     report
 }
 
-/// Updates the record from the server's last report. Returns true if this agent's own report has changed.
+/// Updates the record from the local server's last report. Returns true if this agent's own report has changed.
 ///
-/// While `is_guarded`, published progress is not replaced: a new report could overwrite the peers' evidence of a rollback.
+/// While the rollback guard is waiting (`is_guarded`), published progress is not replaced: a new report could overwrite
+/// the peers' evidence of a rollback.
 pub(super) fn note(
     agreement: &mut Agreement,
     situation: &mut Situation,

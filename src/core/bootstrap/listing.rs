@@ -34,8 +34,8 @@ pub struct Counting {
 pub struct SilentAddr {
     /// The address.
     pub addr: SocketAddr,
-    /// How long the address has been listed without answering, and by which providers; `None` if only another agent
-    /// lists it.
+    /// The time for which the address has been listed without answering, and the providers that list it; `None` if only
+    /// another agent lists it.
     pub listed: Option<(Silence, Arc<BTreeSet<Arc<str>>>)>,
 }
 

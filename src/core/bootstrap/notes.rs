@@ -57,12 +57,12 @@ pub enum Told {
 }
 
 impl Told {
-    /// The record of an anonymous request, made before any server had reported itself.
+    /// Returns the placeholder for an anonymous request, made before any server had reported itself.
     pub(super) fn anonymous() -> Self {
         Self::Server(ANONYMOUS.to_owned().try_into().expect("the constant is a valid server id"))
     }
 
-    /// True if no identified server has been told to initialise.
+    /// Returns true if no identified server has been told to initialise.
     fn is_unclaimed(&self) -> bool {
         *self == Self::Nobody || *self == Self::anonymous()
     }

@@ -78,7 +78,7 @@ pub enum VouchRefused {
     NotCounted(Gone),
 }
 
-/// Whether the operator allows a command to lose the data of an established cluster.
+/// The operator's choice to allow or forbid losing the data of an established cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DataLoss {
     /// The command must fail instead of abandoning an established cluster.

@@ -17,7 +17,7 @@ pub(crate) enum Mismatch {
 }
 
 impl Mismatch {
-    /// The action that makes the two agents compatible.
+    /// Returns the action that makes the two agents compatible.
     pub(crate) fn remedy(self) -> &'static str {
         match self {
             Self::Older => "upgrade the older agent",
@@ -45,12 +45,13 @@ pub(crate) struct Protocols {
 }
 
 impl Protocols {
-    /// True if this agent must not vote. An address that an operator has declared gone is not in `counted` and is ignored.
+    /// Returns true if this agent must not vote because a peer's protocol is incompatible or unchecked. An address that
+    /// an operator has declared gone is not in `counted` and is ignored.
     pub(super) fn forbid_voting(&self, counted: &Counted) -> bool {
         self.incompatible.keys().chain(&self.unchecked).any(|addr| counted.silent.contains(addr))
     }
 
-    /// The reason that names the incompatible peers, if there are any.
+    /// Returns the reason to wait that names the incompatible peers, if there are any.
     pub(super) fn reason(&self, counted: &Counted) -> Option<Reason> {
         let peers: Vec<_> =
             self.incompatible.iter().filter(|(addr, _)| counted.silent.contains(addr)).collect();

@@ -49,7 +49,7 @@ impl<'a> Reading<'a> {
         FormerIds { knowledge: self.knowledge, me: self.me, words: self.words }
     }
 
-    /// The initial configuration of a cluster, certified or migrated.
+    /// Returns the initial configuration of a cluster, certified or migrated.
     fn founding(self, id: ClusterId) -> Option<Cow<'a, Founding>> {
         match self.knowledge.foundings.get(&id) {
             Some(certificate) => Some(self.former_ids().renamed(certificate)),
@@ -85,7 +85,7 @@ impl<'a> Reading<'a> {
             let before = named.len();
             let listed: BTreeSet<NodeId> =
                 named.iter().flat_map(lists).filter_map(|voter| voter.id).collect();
-            // Going by reporter bounds the work, however many former ids the lists contain.
+            // Iterating over reporters bounds the work, however many former ids the lists contain.
             let (ids, reporters) = (self.former_ids(), self.knowledge.reports.keys());
             let formers = reporters.filter_map(|id| ids.former(*id)).filter(|former| listed.contains(former));
             let voters = formers.map(|former| ids.successor(former)).chain(listed.iter().copied());

@@ -49,7 +49,7 @@ pub struct FoundingRecord {
     pub notes: Option<Notes>,
     /// State set aside from earlier runs with a different `--cluster` name.
     pub shelved: BTreeMap<ClusterName, Shelf>,
-    /// Whether operator directives from other nodes are trusted. Comes from the configuration and is not saved.
+    /// The scope of operator directives: local only, or cluster-wide. It comes from the configuration and is not saved.
     #[serde(skip)]
     pub words: Words,
 }
@@ -164,7 +164,7 @@ impl FoundingRecord {
         self.key.id()
     }
 
-    /// The id that this node had before it was migrated from `record 1`.
+    /// Returns the id that this node had before it was migrated from the `record 1` format.
     pub(crate) fn former_id(&self) -> Option<NodeId> {
         Some(self.reading().former_ids().own()?.former_id)
     }
@@ -239,7 +239,7 @@ impl FoundingRecord {
         self.accepted_id() == Some(id) || self.knowledge.foundings.get(&id).is_some_and(is_signed)
     }
 
-    /// The cluster that this node last voted to create.
+    /// Returns the id of the cluster that this node last voted to create.
     pub(super) fn accepted_id(&self) -> Option<ClusterId> {
         self.accepted.as_ref().map(|accepted| accepted.founding.id())
     }
@@ -280,8 +280,8 @@ impl FoundingRecord {
         self.knowledge.reports.get(&self.node_id()).map(Deref::deref)
     }
 
-    /// True if this record does not account for a report signed with its key, which means that it was rolled back. The numbers
-    /// may be equal, because a rolled-back agent reuses them.
+    /// Returns true if this record does not account for a report signed with its key, which means that it was rolled
+    /// back. The sequence numbers may be equal, because a rolled-back agent reuses them.
     pub(super) fn has_lost(&self, report: &Report) -> bool {
         self.own_report().is_none_or(|own| own.number <= report.number && own != report)
     }
@@ -316,7 +316,8 @@ impl FoundingRecord {
         }
     }
 
-    /// Signs and stores this node's report. The origin of a migrated node is carried over, after `change`.
+    /// Signs and stores this node's report. A migrated node's migration details are carried over, after applying
+    /// `change` to them.
     pub(super) fn store_report(
         &mut self,
         name: &ClusterName,

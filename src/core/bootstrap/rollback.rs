@@ -1,7 +1,9 @@
-//! The rollback guard: holds the local server back until peers have said what they remember about it.
+//! Implements the rollback guard, which holds the local server back until peers have reported the progress that they
+//! remember for it.
 //!
-//! A disk snapshot reverts the agent's record together with the server's data, so only peers can reveal the rollback. The guard
-//! is kept in memory and counts only answers to requests of this process. It never opens on a timeout.
+//! Restoring a disk snapshot reverts the agent's record together with the server's data, so only peers can reveal the
+//! rollback. The guard is kept in memory and counts only responses to requests of this process. It never opens on a
+//! timeout.
 
 use std::{collections::BTreeSet, time::Instant};
 
@@ -29,7 +31,8 @@ pub(super) struct RollbackGuard {
     answered: BTreeSet<NodeId>,
     /// Clusters for which the check is complete. Later failures and membership changes do not restart it.
     checked: BTreeSet<ClusterId>,
-    /// Checked clusters for which the answers are also on disk, where the decision reads them.
+    /// Checked clusters for which the peers' responses are also saved to disk, so that the decision reflects them and
+    /// the server may start.
     open: BTreeSet<ClusterId>,
     /// The initial configuration that the record had accepted at startup.
     accepted_at_start: Option<ClusterId>,
@@ -37,11 +40,11 @@ pub(super) struct RollbackGuard {
     progress_at_start: Option<u64>,
     /// Time of the next requests; `None` if there is no agent to ask.
     retry_at: Option<Instant>,
-    /// Doubles with each round, so that requests do not pile up at an overloaded peer.
+    /// Backoff multiplier. It doubles with each round, so that requests do not pile up at an overloaded peer.
     retry_factor: u32,
 }
 
-/// The answers that are missing.
+/// The voters whose agents have not answered the rollback check yet.
 struct Missing<'a> {
     voters: Vec<&'a Voter>,
     /// Number of those voters whose agents must answer.
@@ -79,7 +82,7 @@ impl RollbackGuard {
         self.open.clone_from(&self.checked);
     }
 
-    /// True while the local server waits for answers.
+    /// Returns true while the local server must wait for peers to answer the rollback check.
     pub(super) fn is_waiting(
         &self,
         cluster: &Cluster,
@@ -89,7 +92,7 @@ impl RollbackGuard {
         !self.checked.contains(&cluster.id) && applies(cluster, record, situation)
     }
 
-    /// Time at which [`Self::advance`] has requests to repeat.
+    /// Returns the time at which [`Self::advance`] has requests to repeat.
     pub(super) fn retry_at(&self) -> Option<Instant> {
         self.retry_at
     }
@@ -169,8 +172,9 @@ impl RollbackGuard {
         })
     }
 
-    /// The guard needs a majority of the voters' agents, including this one. Since that majority may itself be out of date, it
-    /// also needs every live voter's agent. Equal state digests are no substitute, because a rolled-back agent reuses report numbers.
+    /// Returns the responses that the guard still needs. It needs a majority of the voters' agents, including this one.
+    /// Since that majority may itself be out of date, it also needs every live voter's agent. Equal state digests are
+    /// no substitute, because a rolled-back agent reuses report numbers.
     fn missing<'a>(
         &self,
         cluster: &'a Cluster,
@@ -191,7 +195,8 @@ impl RollbackGuard {
     }
 }
 
-/// The agent that answers for a voter: its own, or a live one that has taken over its endpoints. `None` if it has no agent.
+/// Returns the agent that answers for a voter: its own, or a live one that has taken over its endpoints. Returns `None`
+/// if it has no agent.
 pub(super) fn agent_of(voter: &Voter, cluster: &Cluster, situation: &Situation) -> Option<NodeId> {
     // An agent that is a voter itself cannot answer for a second one, even if the two have swapped addresses.
     let successor = || {
@@ -207,7 +212,8 @@ pub(super) fn agent_of(voter: &Voter, cluster: &Cluster, situation: &Situation) 
     voter.id.filter(|id| situation.is_alive(*id)).or_else(successor).or(voter.id.filter(|id| !id.is_legacy()))
 }
 
-/// True if answers could show that the local server must not start.
+/// Returns true if the rollback guard applies, meaning that peers' responses could show that the local server must not
+/// start.
 fn applies(cluster: &Cluster, record: &FoundingRecord, situation: &Situation) -> bool {
     match situation.server() {
         None => progress(record).is_some(),

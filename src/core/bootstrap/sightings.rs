@@ -78,7 +78,7 @@ pub struct Sighting {
     pub founder: Founder,
     /// Its zone, such as a data centre.
     pub zone: Option<String>,
-    /// Whether the peer is a server's agent or an observer.
+    /// The peer's role: a server's agent or an observer.
     pub role: Role,
     /// The peer's liveness, and whether it is in direct contact.
     pub contact: Contact,
@@ -90,7 +90,7 @@ pub struct Sighting {
     pub named: Option<u64>,
     /// The cluster id that the peer advertises.
     pub cluster_id: Option<ClusterId>,
-    /// Whether the peer's server has reported having data.
+    /// The peer's latest statement on whether its server has data.
     pub attestation: Attestation,
     /// Digest of the peer's replicated state; `None` if that state is empty.
     pub knowledge: Option<u64>,
@@ -107,7 +107,7 @@ pub enum Contact {
     Direct,
 }
 
-/// Whether a server has data, as reported by the server and published in gossip.
+/// A server's statement on whether it has data, as published in gossip.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Attestation {
     /// The server has not reported yet.

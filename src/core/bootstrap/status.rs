@@ -63,7 +63,7 @@ impl Status {
 pub struct Server {
     /// The server's latest report.
     pub report: ServerReport,
-    /// Whether the report is recent enough for the server to count as running; `None` for a one-off report.
+    /// True if the report is recent enough for the server to count as running; `None` for a one-off report.
     pub up: Option<bool>,
 }
 

@@ -1,4 +1,5 @@
-//! Translates former node ids, using the origins in the known reports.
+//! Translates the ids that nodes had before migration (former ids) to their current ids, using the migration details in
+//! their reports.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -13,7 +14,7 @@ use crate::{
     node::NodeId,
 };
 
-/// One node's view of former ids.
+/// The mapping between pre-migration and current node ids, as one node sees it.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::bootstrap) struct FormerIds<'a> {
     pub knowledge: &'a Knowledge,
@@ -22,12 +23,13 @@ pub(in crate::bootstrap) struct FormerIds<'a> {
 }
 
 impl<'a> FormerIds<'a> {
-    /// The origin of this node, if it was migrated.
+    /// Returns this node's former id and other migration details, if it was migrated.
     pub(in crate::bootstrap) fn own(self) -> Option<Origin> {
         Origin::of(self.knowledge.reports.get(&self.me)?)
     }
 
-    /// The former id of a node; a former id is its own. Without a gossip key any host can claim a former id, so `forget` withdraws it.
+    /// Returns a node's pre-migration id; an id that is already one is returned unchanged. Without a gossip key any
+    /// host can claim a former id, so `forget` withdraws the claim.
     pub(in crate::bootstrap) fn former(self, id: NodeId) -> Option<NodeId> {
         let former =
             if id.is_legacy() { id } else { Origin::of(self.knowledge.reports.get(&id)?)?.former_id };
@@ -35,13 +37,14 @@ impl<'a> FormerIds<'a> {
         (!is_withdrawn).then_some(former)
     }
 
-    /// The nodes that claim a former id. There are several if a state directory was copied, or restored and migrated again.
+    /// Returns the nodes that claim a former id. There are several if a state directory was copied, or restored and
+    /// migrated again.
     pub(in crate::bootstrap) fn claimants(self, former: NodeId) -> impl Iterator<Item = NodeId> + 'a {
         self.knowledge.reports.keys().copied().filter(move |id| self.former(*id) == Some(former))
     }
 
-    /// The new id for a former id. Any other id is returned unchanged, as is a former id that no node or several nodes claim.
-    /// This node always keeps its own.
+    /// Returns the new id for a former id. Any other id is returned unchanged, as is a former id that no node or
+    /// several nodes claim. This node's own former id always maps to this node.
     pub(in crate::bootstrap) fn successor(self, id: NodeId) -> NodeId {
         if !id.is_legacy() {
             return id;
@@ -56,13 +59,14 @@ impl<'a> FormerIds<'a> {
         if let [only] = claimants[..] { only } else { id }
     }
 
-    /// The node that an entry in a voter list refers to. Another claimant of this node's former id cannot take its place.
+    /// Returns the node that an entry in a voter list refers to. Another claimant of this node's former id cannot take
+    /// its place.
     pub(in crate::bootstrap) fn voter(self, id: NodeId) -> NodeId {
         let is_mine = self.own().is_some_and(|own| self.former(id) == Some(own.former_id));
         if is_mine { self.me } else { self.successor(id) }
     }
 
-    /// True if two lists have the same voters, whether they use former ids or new ones.
+    /// Returns true if two lists have the same voters, whether they use former ids or new ones.
     pub(in crate::bootstrap) fn same_voters(self, one: &GroupReport, other: &GroupReport) -> bool {
         let by_former_id = |group: &GroupReport| {
             let rename = |voter: &Voter| Voter {
@@ -74,7 +78,7 @@ impl<'a> FormerIds<'a> {
         one.names_the_same(other) || by_former_id(one).names_the_same(&by_former_id(other))
     }
 
-    /// An initial configuration with the new ids of its founders.
+    /// Returns an initial configuration with its founders' former ids replaced by their new ones.
     pub(in crate::bootstrap) fn renamed(self, founding: &'a Founding) -> Cow<'a, Founding> {
         if founding.is_legacy() {
             Cow::Owned(founding.clone().renamed(|id| self.successor(id)))
@@ -83,8 +87,8 @@ impl<'a> FormerIds<'a> {
         }
     }
 
-    /// The initial configurations that migrated nodes knew and that have no certificate, with the new ids of their founders. Like a
-    /// certified one, such a configuration remains in effect after its reporter is gone.
+    /// Returns the initial configurations that migrated nodes knew and that have no certificate, with the new ids of
+    /// their founders. Like a certified one, such a configuration remains in effect after its reporter is gone.
     pub(in crate::bootstrap) fn foundings(self) -> BTreeMap<ClusterId, Founding> {
         let Knowledge { reports, foundings: certified, .. } = self.knowledge;
         let (mut found, mut budget) = (BTreeMap::new(), MAX_FOUNDINGS);

@@ -26,7 +26,7 @@ const FOUNDING: u8 = 17;
 pub(in crate::bootstrap) struct Origin {
     #[cbor(n(0), with = "cbor::node_id")]
     pub former_id: NodeId,
-    /// Its cluster, unless the rest of the report says all that is known about it.
+    /// The node's cluster before the migration; `None` if the rest of the report already describes that cluster fully.
     #[n(1)]
     pub cluster_id: Option<ClusterId>,
     /// A second cluster with the same name.
@@ -38,13 +38,14 @@ pub(in crate::bootstrap) struct Origin {
 }
 
 impl Origin {
-    /// The origin in a report. A node cannot claim an id that is derived from a key.
+    /// Extracts the migration details from a report, if it has any. A node cannot claim a former id that is derived
+    /// from a key.
     pub(in crate::bootstrap) fn of(report: &Signed<Report>) -> Option<Self> {
         let origin: Self = after_key(report)?.decode().ok()?;
         origin.former_id.is_legacy().then_some(origin)
     }
 
-    /// The clusters that the node knew to exist.
+    /// Returns the clusters that the node knew before the migration.
     pub(in crate::bootstrap) fn claims(self) -> impl Iterator<Item = ClusterId> {
         self.cluster_id.into_iter().chain(self.rival)
     }
@@ -70,14 +71,15 @@ impl Origin {
     }
 }
 
-/// The initial configuration in a report, as the node stored it. Its digest is not checked.
+/// Returns the initial configuration embedded in a migrated node's report, as the node stored it. Its digest is not
+/// checked.
 pub(in crate::bootstrap) fn founding(report: &Signed<Report>) -> Option<Founding> {
     let mut fields = after_key(report)?;
     fields.skip().ok()?;
     (fields.u8().ok()? == FOUNDING).then(|| fields.decode().ok())?
 }
 
-/// True if other nodes are sent this report.
+/// Returns true if this report is sent to other nodes.
 pub(in crate::bootstrap) fn is_replicated(report: &Signed<Report>) -> bool {
     Origin::of(report).is_none_or(|origin| !origin.is_local)
 }

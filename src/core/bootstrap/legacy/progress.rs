@@ -30,7 +30,8 @@ pub(in crate::bootstrap) fn rename_founders(situation: &mut Situation, record: &
     }
 }
 
-/// Names the founders that have not migrated. Until they have, lists of founders differ without any fault in the configuration.
+/// Adds a reason that names the founders that have not migrated. Until they have, nodes' founder lists differ even if
+/// they are configured correctly.
 pub(in crate::bootstrap) fn explain(
     mut readiness: Readiness,
     situation: &Situation,
@@ -53,7 +54,7 @@ pub(in crate::bootstrap) fn explain(
     readiness
 }
 
-/// A server's report with new ids in place of former ones.
+/// Returns a server's report with former ids replaced by new ones.
 pub(in crate::bootstrap) fn rename_voters(
     report: &EstablishedReport,
     record: &FoundingRecord,
@@ -118,7 +119,7 @@ fn is_listed_elsewhere(group: &GroupReport, ids: FormerIds<'_>) -> bool {
     lists.any(|other| other.cluster_id == group.cluster_id && !other.voters.is_empty())
 }
 
-/// The list with new ids, if that changes it.
+/// Returns the voter list with former ids replaced by new ones, or `None` if nothing changes.
 fn renamed(group: &GroupReport, ids: FormerIds<'_>) -> Option<GroupReport> {
     let has_successor = |id: NodeId| ids.successor(id) != id;
     group.voters.iter().any(|voter| voter.id.is_some_and(has_successor)).then(|| {

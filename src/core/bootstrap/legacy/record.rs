@@ -75,7 +75,7 @@ struct Claim {
 }
 
 impl LegacyRecord {
-    /// The id that the node had.
+    /// Returns the node's id from before the migration.
     pub fn node_id(&self) -> NodeId {
         self.founding.node_id
     }
@@ -120,7 +120,7 @@ impl From<StoredCluster> for Cluster {
     }
 }
 
-/// The stored voter list, as a report of the local server.
+/// Converts the stored voter list into a report of the local server.
 fn group(cluster: &Cluster) -> GroupReport {
     // At index 0 the list is usually just the founders, and any list that a server reports must take precedence over that.
     let founders = cluster.founding.clone().map(Cluster::founded).map(|it| it.voters).unwrap_or_default();
@@ -138,7 +138,8 @@ fn group(cluster: &Cluster) -> GroupReport {
     }
 }
 
-/// The format did not record whether the server was started, so it counts as started wherever the record suggests it.
+/// Builds the local server's start history. The old format did not record whether the server was started, so it counts
+/// as started if the record suggests it.
 fn notes(cluster: &Cluster, claim: Option<Claim>, is_voter: bool, has_seat: bool) -> Notes {
     let server_id = claim.filter(|claim| claim.cluster_id == cluster.id).map(|claim| claim.server_id);
     // `exec` named servers by a UUID in a hidden file, which survives `rm -r DIR/*`. Other ids are lost with the data.
