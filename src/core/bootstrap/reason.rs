@@ -94,7 +94,7 @@ reasons! {
         "set --bootstrap-expect or --founders here as its other founders have it; if it is nobody's, say `chronik-agent bootstrap reset \
          --cluster {cluster_id}`";
 
-    /// So many servers are known that two disjoint quorums could each bootstrap a cluster.
+    /// The number of known servers is so high that two disjoint quorums could each bootstrap a cluster.
     TooManyServers {
         /// Number of known servers.
         known: usize,
