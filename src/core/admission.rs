@@ -1,71 +1,84 @@
-//! Admission to the server's own membership: who gets a vote, who is replaced, who may leave, and with which number.
+//! Decides membership changes for the server cluster: which servers are added, promoted, replaced or removed, and with
+//! which ordinal.
 //!
-//! A wrong admission costs the quorum, and so does one too early or one too many. [`Admission`] judges one look at the cluster and
-//! gives at most one change; it does no I/O, reads no clock, and what it remembers are two times a member.
+//! A wrong, premature or surplus change can cost the quorum. [`Admission`] evaluates one observation of the cluster and
+//! returns at most one change. It does no I/O and reads no clock. Its only state is two timers per member.
 //!
 //! # How to drive it
 //!
-//! Each agent beside a member has one [`Admission`] and every few seconds, and after each change, does this:
+//! The agent of each member owns one [`Admission`]. Every few seconds, and after each change, it must do the following:
 //!
-//! 1. Read the leader's list, **then** see who is up and what the agents say, and make a new [`Look`] of it. Nothing in a look
-//!    may be older than its list: an old sight of who is up takes away a voter that has come back.
-//! 2. Where servers have numbers, ask the agents of all voters, after the list was read, for the highest number that they have on
-//!    disk ([`Numbers`]). Those that do not answer are left out.
-//! 3. Hand it to [`Admission::handle_look`], whether this agent is beside the leader or not: so that each knows since when a
-//!    member is gone, whoever is beside the leader later.
-//! 4. **Beside the leader only**: make the [`Step`] of the outlook at the leader, with its condition
-//!    ([`Step::on_version`]), and look again. If the server refuses, or does not answer, forget the step and look again: no
-//!    step is kept, none is tried a second time.
-//! 5. Tell each agent of [`Outlook::waits`] its reason. A newcomer with a number is told it only after the admission has been
-//!    made. Numbers come to all disks by the agents' reports of the list, which go to everybody.
+//! 1. Read the leader's member list, **then** check which servers are up and collect the agents' status reports, and
+//!    build a new [`Look`] (an observation) from them. Nothing in it may be older than the member list: stale liveness
+//!    data would remove a voter that has recovered.
+//! 2. If servers need ordinals, ask all voters' agents for the highest ordinal that they have persisted ([`Numbers`]).
+//!    Do this after reading the member list, and omit agents that do not respond.
+//! 3. Pass the observation to [`Admission::handle_look`], even if the local server is not the leader. This keeps the
+//!    failure timers running on every agent, so they survive a change of leader.
+//! 4. **On the leader's agent only**: apply the resulting [`Step`] at the leader, with its precondition
+//!    ([`Step::on_version`]), and observe again. If the server rejects the step or does not respond, discard the step
+//!    and observe again. Steps are never stored or retried.
+//! 5. Send each agent in [`Outlook::waits`] its reason for waiting. Send a joining server its ordinal only after it has
+//!    been added. Every agent then persists the ordinals, because the agents' reports of the member list are replicated
+//!    to all.
 //!
-//! Others than the agent beside the leader ask it. The server's own check of changes (etcd's strict reconfiguration check) stays
-//! on. An operator's wish goes to [`Admission::ask`] with a look of its own; the command prints the plan, has its step made as in
-//! 4, and asks again with a new look until it is [`Answer::Done`]: no wish is kept either.
+//! Other agents forward their requests to the leader's agent. The server's own validation (etcd's strict
+//! reconfiguration check) stays enabled. Pass an operator's request to [`Admission::ask`] with a fresh observation. The
+//! command prints the plan, has its step applied as in step 4, and repeats with a new observation until the result is
+//! [`Answer::Done`]. Requests are not stored either.
 //!
-//! Two promises are the caller's alone. An agent that leaves for good says so (`is_leaving`), and stops **only when its member is
-//! off the list**. And a removed server that holds data stays `wait` with `removed_voter`: it is told neither to start nor its
-//! old number.
+//! The caller must provide two guarantees. An agent that leaves permanently announces this (`is_leaving`), and stops
+//! **only after its member has been removed**. A removed server that still has data stays in `wait` with
+//! `removed_voter`: it is neither told to start nor given its old ordinal.
 //!
 //! # The rules
 //!
-//! - A newcomer gets a vote only once it runs and has caught up, where the server has learners. Without: one at a time in the
-//!   whole cluster, with a majority of the new list up without it, and no admitted one that is not up.
-//! - One that was admitted and is not up after two minutes is removed again, by whoever is beside the leader then; so is a
-//!   learner that is not seen for that long.
-//! - While any voter is not seen by the leader, no vote is given that makes the list even. A vote that makes it odd raises no
-//!   majority and does not wait.
-//! - A voter is gone when the leader does not see it and its agent is failed, left, retired or forgotten for all living voters'
-//!   agents. Gone for `--replace-failed`, and with a majority of the others up, it is replaced: with learners, when one has
-//!   caught up, which gets its vote at once; without, when a joiner waits. An even list removes it without a joiner. A server that
-//!   takes no learner while it does not see a voter (etcd's own check of changes) has it removed when a joiner waits, too.
-//! - No more voters than `--voters`: with learners as many as come unless it is given, without as many as founded. The others
-//!   run without a vote, or wait.
-//! - Who leaves for good is removed first: one after another, from an odd list only while every other voter is up, never the last.
-//! - Nothing is admitted by itself without a group key, and nobody who has not proven that it has it, or whose server is not blank.
-//! - An address changes to what the agent announces, where the others are a majority without that member.
-//! - Nothing is done without a majority of the list, and all on the condition of the list's version, where there is one. A server
-//!   without versions is safe only as far as its leader alone makes changes and its list is read there.
-//! - [`Safeguards`] hold a change back while it depends on a member whose state is unknown, or on incomplete replication.
+//! - If the server supports learners, a joining server is promoted only once it is running and has caught up. Otherwise
+//!   voters are added one at a time across the cluster: a majority of the new configuration must be up without the
+//!   joining server, and no previously added voter may still be waiting to start.
+//! - If an added member is not up after two minutes, the current leader's agent removes it. The same applies to a
+//!   learner that is unreachable for that long.
+//! - While the leader cannot reach some voter, no voter is added if that would make the voter count even. A change that
+//!   makes the count odd does not raise the quorum size, so it need not wait.
+//! - A voter is *dead* (`is_gone`) if the leader cannot reach it and all live voters' agents see its agent as failed,
+//!   left, retired or forgotten. It is replaced once it has been dead for `--replace-failed`, provided that a majority
+//!   of the other voters is up. With learners, the removal waits for a caught-up learner, which is promoted
+//!   immediately. Without learners, it waits for a joining server. If the voter count is even, the dead voter is
+//!   removed without a replacement. If the server rejects new learners while a voter is unreachable (etcd's strict
+//!   reconfiguration check), a waiting joining server also triggers the removal.
+//! - The voter count never exceeds `--voters`. The default is unlimited with learners, and the number of founders
+//!   without. Surplus servers run as learners or wait.
+//! - A server that leaves permanently is removed before it stops. Such removals happen one at a time and never remove
+//!   the last voter. If the voter count is odd, every other voter must be up.
+//! - A server is added automatically only if a gossip encryption key is set, its agent has proved that it holds the
+//!   key, and the server has no data.
+//! - A member's address is updated to the one that its agent advertises, provided that the other voters form a quorum.
+//! - Every change needs a quorum, and is conditional on the configuration version if the server has one. A server
+//!   without versions is safe only if the leader alone makes changes and the member list is read from the leader.
+//! - [`Safeguards`] hold a change back while it depends on a member whose state is unknown, or on incomplete
+//!   replication.
 //!
-//! # What the rules do not keep
+//! # What the rules do not guarantee
 //!
-//! With learners, and one change for a removal and a vote, no quorum is lost by the agents' own doing. Else a list of three bears
-//! no failure, although it would have borne one without the removal if the removed one came back:
+//! If the server supports learners and can remove and promote atomically, the agents never cause a loss of quorum.
+//! Otherwise there are windows in which a three-voter cluster tolerates no failure, although it would have tolerated
+//! one had the removed voter been kept and recovered:
 //!
-//! - with learners, from a removal to the vote, where those are two changes (etcd): one round trip to the leader. The vote first
-//!   would be worse: then a failure costs the quorum although nobody comes back;
-//! - where no learner is taken beside the dead (etcd), from a removal to the newcomer's vote, unless a learner runs already, as with
-//!   `--voters 3` and four servers;
-//! - without learners, from a removal to the newcomer's start; and where others have left for good before, so that the list is odd
-//!   and smaller than `--voters`, from an admission to the newcomer's start. The number of founders alone does not keep an odd list
-//!   from growing there; a smaller `--voters`, given before they leave, does.
+//! - With learners, if removal and promotion are separate changes (etcd): between the two, which is one round trip to
+//!   the leader. Promoting first would be worse, because a failure would then cost the quorum even if the dead voter
+//!   never recovered.
+//! - If the server rejects new learners while a voter is down (etcd): from the removal until the joining server is
+//!   promoted, unless a learner is already running, as with `--voters 3` and four servers.
+//! - Without learners: from the removal until the joining server starts. There is also a window from adding a server
+//!   until it starts, if permanent departures have left an odd voter count below `--voters`. The default limit (the
+//!   number of founders) does not prevent that growth; lowering `--voters` before the departures does.
 //!
-//! The checks keep the traces (`checker/instances`, exceptions).
+//! The model checks record the counterexamples (module `exceptions` in `checker/instances`).
 //!
 //! # Names
 //!
-//! Numbers: see [`Numbers`]. The rules are named in `rule`, and the checks leave out each of them and see what goes wrong.
+//! For ordinals, see [`Numbers`]. The `rule` module names each rule, so that tests can disable one at a time and show
+//! what breaks.
 
 mod ask;
 mod judge;
@@ -113,14 +126,15 @@ use times::Times;
 
 use crate::{bootstrap::ServerId, node::NodeId};
 
-/// Judge of admissions beside one server. See the module for how to drive it.
+/// Membership change policy of one agent. See the module documentation for how to drive it.
 #[derive(Debug, Clone, Default)]
 pub struct Admission {
     times: Times,
 }
 
 impl Admission {
-    /// Takes in a look and says what to do now, and for what each waits.
+    /// Updates the failure timers from an observation, and returns the next membership change and each waiting agent's
+    /// reason.
     pub fn handle_look(&mut self, look: &Look, now: Instant) -> Outlook {
         self.times.observe(look, now);
         Judge::new(look, &self.times, now, Rules::ALL).outlook()
@@ -175,7 +189,8 @@ impl Admission {
         hold.map_or(Ok(if_down), Err)
     }
 
-    /// The other voters that may go with a change: of one that nobody has asked for those that are due themselves, else all that are gone.
+    /// Returns the dead voters that may be removed along with `change`. For an automatic change, these are the voters
+    /// whose `--replace-failed` timeout has expired. For a removal requested by an operator, they are all dead voters.
     pub fn gone_beside(&self, change: &Change, look: &Look, now: Instant) -> BTreeSet<ServerId> {
         let judge = Judge::new(look, &self.times, now, Rules::ALL);
         let is_asked = matches!(change, Change::Remove(_, Removal::Asked));
@@ -184,10 +199,11 @@ impl Admission {
         look.voters().filter(|(id, voter)| may_go(id, voter)).map(|(id, _)| id.clone()).collect()
     }
 
-    /// Takes in a look, and answers an operator's wish by it.
+    /// Updates the failure timers from an observation, and evaluates an operator's membership change request against
+    /// it.
     ///
     /// # Errors
-    /// The wish would cost the quorum, or cannot be carried out; the error says why and what to do.
+    /// Fails if the request would cost the quorum or cannot be carried out. The error gives the cause and the fix.
     pub fn ask(&mut self, ask: &Ask, look: &Look, now: Instant) -> Result<Answer, Refused> {
         self.times.observe(look, now);
         Planner::new(Judge::new(look, &self.times, now, Rules::ALL)).answer(ask)

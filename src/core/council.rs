@@ -1,10 +1,13 @@
-//! The talk of agents about the members of their servers: the agent beside the leader asks all for an account, tells those that
-//! wait why, and takes in the wishes that operators have said at others. No consensus: whoever asks forgets the answers with the
-//! step that they are for.
+//! RPC between agents about the server cluster's membership.
 //!
-//! Drive it with [`Council::survey`], [`Council::tell`], [`Council::wish`], [`Council::answer_wish`] and with what comes from
-//! others ([`Council::handle`]); after each send what [`Council::poll_talk`] gives, look at [`Council::poll_event`], and call
-//! [`Council::handle_timeout`] at [`Council::poll_timeout`].
+//! The leader's agent collects status reports from the other agents, tells waiting agents why they wait, and receives
+//! the membership change requests that operators submit at other agents. No consensus is involved: the responses are
+//! used for one membership change and then discarded.
+//!
+//! Drive it with [`Council::survey`], [`Council::tell`], [`Council::wish`] and [`Council::answer_wish`], and pass
+//! incoming messages to [`Council::handle`]. After each call, send the messages from [`Council::poll_talk`] and process
+//! the events from [`Council::poll_event`]. Call [`Council::handle_timeout`] at the time given by
+//! [`Council::poll_timeout`].
 
 mod talk;
 
@@ -19,54 +22,57 @@ use self::talk::{About, Answer, Question, Talk};
 pub use self::talk::{Account, Granted, Outcome, State, Verb, Verdict, Way, Wish};
 use crate::{bootstrap::Admittance, node::NodeId};
 
-/// Time after which an agent that has not answered is asked once more: a lost segment is sent again after 200 ms.
+/// Delay before a status request is sent again to an agent that has not responded. TCP retransmits a lost segment after
+/// 200 ms.
 const AGAIN_AFTER: Duration = Duration::from_millis(400);
-/// Time after which those that have not answered are left out. Longer than three round trips of 300 ms, between continents.
+/// Timeout for a status survey, after which agents that have not responded are omitted. It exceeds three
+/// intercontinental round trips of 300 ms.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(1_200);
-/// Time for which a plan may be carried out: a person reads it first.
+/// Lifetime of the ticket that authorises a plan. It gives the operator time to read the plan before confirming it.
 const TICKET_FOR: Duration = Duration::from_secs(120);
-/// Most tickets that are kept, and most agents and nodes that a question is for.
+/// Limit on stored tickets, on pending forwarded requests, and on the agents that one survey queries or asks about.
 pub const MOST: usize = 64;
-/// Most bytes of a name in a wish, as of an id or a name.
+/// Maximum length in bytes of the node id or name in a membership change request.
 const MOST_NAME: usize = 128;
 
-/// An event that the caller has to know.
+/// An event from the membership RPC that the caller must handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// The survey of this number has ended, with the accounts of all that have answered.
+    /// The survey with this id has finished. Carries the status reports of the agents that responded.
     Surveyed(u64, BTreeMap<NodeId, Account>),
-    /// A node passes on an operator's wish: answer it with [`Council::answer_wish`].
+    /// Another agent forwarded an operator's membership change request. Respond with [`Council::answer_wish`].
     Wished(NodeId, Wish),
-    /// The outcome of a wish that this node has passed on.
+    /// A response has arrived to the membership change request that this agent forwarded under this id.
     Outcome(u64, Outcome),
 }
 
-/// The fate of a message.
+/// Result of passing an incoming message to the membership RPC.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Taken {
-    /// It is none of this talk.
+    /// The bytes are not a membership RPC message.
     Foreign,
-    /// It was taken in.
+    /// The message was handled.
     Here,
-    /// It tells the place of the server here among the members.
+    /// The message carries the local server's membership status, which the caller must process.
     Word(Box<Admittance>),
 }
 
-/// The account of this node, and its view of others.
+/// The local state that is needed to answer membership RPC requests.
 pub struct View<'a> {
-    /// State of the server here.
+    /// State of the local server.
     pub server: State,
-    /// The highest number of a member that is on disk here as given.
+    /// Highest assigned member ordinal that this agent has persisted.
     pub number: Option<u16>,
-    /// True if a node is active in this view.
+    /// Returns true if a node is active in the local gossip view.
     pub is_active: &'a dyn Fn(NodeId) -> bool,
-    /// The way to a node that is active.
+    /// Returns the result of the last probe of an active node.
     pub way: &'a dyn Fn(NodeId) -> Option<Way>,
-    /// True if a node's wishes are taken: all are sealed by a group key, or it is an agent of a voter.
+    /// Returns true if a node may submit membership change requests: either gossip is encrypted, or the node is a
+    /// voter's agent.
     pub may_wish: &'a dyn Fn(NodeId) -> bool,
 }
 
-/// A survey under way.
+/// A status survey in progress: one request sent to several agents, and the responses so far.
 #[derive(Debug)]
 struct Survey {
     question: Question,
@@ -76,29 +82,30 @@ struct Survey {
     ends_at: Instant,
 }
 
-/// A promise to carry out a plan.
+/// A single-use, expiring authorisation for one agent to have a plan applied.
 #[derive(Debug)]
 struct Ticket {
     of: NodeId,
     ends_at: Instant,
 }
 
-/// One agent's part in the talk.
+/// One agent's sans-IO state machine for the membership RPC.
 #[derive(Debug)]
 pub struct Council {
     rng: StdRng,
     survey: Option<Survey>,
-    /// Wishes that were passed on, until their outcome, with the node that they were sent to.
+    /// Forwarded membership change requests that await a response: the destination of each, keyed by request id.
     wishes: BTreeMap<u64, NodeId>,
     tickets: BTreeMap<u64, Ticket>,
-    /// Index that the server here has applied.
+    /// Last log index applied by the local server.
     applied: Option<u64>,
     talk: VecDeque<(NodeId, Talk)>,
     events: VecDeque<Event>,
 }
 
 impl Council {
-    /// A silent one. Numbers are drawn, so that nothing that was said in an earlier life answers a question of this one.
+    /// Creates an idle instance. Request ids are random, so a response from before a restart cannot match a new
+    /// request.
     pub fn new(rng: StdRng) -> Self {
         Self {
             rng,
@@ -111,12 +118,13 @@ impl Council {
         }
     }
 
-    /// Notes the index that the server here has applied by its last answer; `None` if it gave none.
+    /// Records the applied log index from the local server's last response, or `None` if it gave none.
     pub fn note_applied(&mut self, applied: Option<u64>) {
         self.applied = applied;
     }
 
-    /// Asks these agents for their accounts, each with whom of `about` it sees away. An earlier survey ends with what it has.
+    /// Requests a status report from each agent in `asked`, including its view of the nodes in `about`, and returns the
+    /// survey's id. A survey still in progress finishes with the responses that it has.
     pub fn survey(&mut self, asked: BTreeSet<NodeId>, about: &BTreeSet<NodeId>, now: Instant) -> u64 {
         self.end_survey();
         let number = self.rng.random();
@@ -138,12 +146,13 @@ impl Council {
         number
     }
 
-    /// Tells an agent the place of its server.
+    /// Sends an agent the membership status of its server.
     pub fn tell(&mut self, to: NodeId, word: Admittance) {
         self.talk.push_back((to, Talk::Word(Box::new(word))));
     }
 
-    /// Passes an operator's wish on to the agent beside the leader; its outcome comes under the number that is returned.
+    /// Forwards an operator's membership change request to the leader's agent. Returns the request id that the response
+    /// will carry.
     pub fn wish(&mut self, to: NodeId, verb: Verb, node: String, ticket: Option<u64>) -> u64 {
         let number = self.rng.random();
         if self.wishes.len() >= MOST {
@@ -154,7 +163,8 @@ impl Council {
         number
     }
 
-    /// Answers a wish of another node.
+    /// Responds to a membership change request that another agent forwarded. If the response is a plan, issues a ticket
+    /// for applying it.
     pub fn answer_wish(&mut self, to: NodeId, wish: &Wish, granted: Granted, now: Instant) {
         let Granted { verdict, text, newcomer } = granted;
         let ticket = (verdict == Verdict::Plan).then(|| self.rng.random());
@@ -169,7 +179,7 @@ impl Council {
         self.talk.push_back((to, Talk::Outcome(outcome)));
     }
 
-    /// Takes in a message.
+    /// Decodes and handles an incoming message.
     pub fn handle(&mut self, from: NodeId, bytes: &[u8], view: &View<'_>, now: Instant) -> Taken {
         let Some(talk) = Talk::read(bytes) else { return Taken::Foreign };
         match talk {
@@ -191,7 +201,8 @@ impl Council {
         Taken::Here
     }
 
-    /// Does what is due.
+    /// Resends the current survey's unanswered requests, or finishes the survey, if the corresponding deadline has
+    /// passed.
     pub fn handle_timeout(&mut self, now: Instant) {
         let Some(survey) = &mut self.survey else { return };
         if survey.ends_at <= now {
@@ -204,17 +215,17 @@ impl Council {
         }
     }
 
-    /// Time at which `handle_timeout` wants to be called next.
+    /// Returns the time at which `handle_timeout` must be called next.
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.survey.as_ref().map(|survey| survey.again_at.unwrap_or(survey.ends_at))
     }
 
-    /// The next message to send, as bytes.
+    /// Returns the next encoded message to send, with its destination.
     pub fn poll_talk(&mut self) -> Option<(NodeId, Vec<u8>)> {
         self.talk.pop_front().map(|(to, talk)| (to, talk.write()))
     }
 
-    /// The next event.
+    /// Returns the next pending event.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
@@ -253,8 +264,8 @@ impl Council {
         }
     }
 
-    /// A plan is given to whoever may wish. Its step needs the ticket that came with the plan, so that a wish that was overheard
-    /// and is said again does nothing.
+    /// Validates a forwarded membership change request, and emits an event or a refusal. Any authorised agent may ask
+    /// for a plan. Applying the plan needs its single-use ticket, so a replayed request has no effect.
     fn take_wish(&mut self, from: NodeId, wish: Wish, view: &View<'_>, now: Instant) {
         let refuse = |text: &str| Outcome {
             number: wish.number,

@@ -1,4 +1,5 @@
-//! An operator's `voters add|remove|replace`: the answer is a plan that says first what will be done, or a refusal that says why.
+//! Request and response types for `voters add|remove|replace`. A response is a plan of what will be done, or a refusal
+//! with a reason.
 
 use std::fmt;
 
@@ -8,87 +9,88 @@ use super::{
 };
 use crate::{bootstrap::ServerId, node::NodeId};
 
-/// A wish of an operator. It is not kept: the command asks again with each new look, until it is done or refused, and ends
-/// with whoever gave it.
+/// An operator's membership change request. It is not stored: the command repeats it against each new observation until
+/// it is complete or refused, so stopping the command cancels it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ask {
-    /// `voters add NODE`: this agent's server is to vote.
+    /// `voters add NODE`: make this agent's server a voter.
     Add(NodeId),
-    /// `voters remove NODE`: this member is to be on the list no more.
+    /// `voters remove NODE`: remove this member from the cluster.
     Remove(ServerId),
-    /// `voters replace NODE`: another is to have this voter's place, or itself with a new, empty directory.
+    /// `voters replace NODE`: replace this voter with another server, or with the same server on an empty data
+    /// directory.
     Replace(ServerId),
 }
 
-/// Answer to a wish in one look.
+/// Result of evaluating a membership change request against one observation of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// The step to make now, and what follows.
+    /// A change can be applied now. The plan also lists the later steps.
     Does(Plan),
-    /// Nothing to do now: a step made before has yet to take effect.
+    /// Nothing can be done until an earlier change takes effect.
     Waits(Wait),
-    /// It is as it was asked for.
+    /// The cluster is already in the requested state.
     Done,
 }
 
-/// A plan: one step now, and what comes after.
+/// Plan for a membership change request: one step to apply now, and the steps that follow.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
-    /// The step to make now.
+    /// The step to apply now.
     pub step: Step,
-    /// The rest, in order; each is judged by a look of its own.
+    /// The remaining steps, in order. Each is evaluated again against a fresh observation.
     pub then: Vec<Then>,
-    /// Consequences that are said before.
+    /// Consequences to show the operator before the plan is applied.
     pub notes: Vec<Note>,
 }
 
-/// A later part of a plan.
+/// A later step of a membership change plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Then {
-    /// The newcomer is started.
+    /// Start the named joining server.
     Starts(String),
-    /// The newcomer gets its vote once it has caught up.
+    /// Promote the named server once it has caught up.
     Votes(String),
-    /// The newcomer is admitted with a vote.
+    /// Add the named server as a voter.
     Admitted(String),
-    /// The voter is removed and the learner gets its vote.
+    /// Remove a voter and promote a learner in its place.
     Swapped {
-        /// The voter.
+        /// The voter to remove.
         voter: Named,
-        /// The learner.
+        /// Name of the learner to promote.
         learner: String,
     },
 }
 
-/// A consequence of a plan.
+/// A consequence of a membership change plan, shown to the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Note {
-    /// Failures that the list bears now and after the step.
+    /// The step changes the number of failures that the cluster tolerates.
     Spare {
-        /// Failures that it bears now.
+        /// Failures tolerated now.
         before: usize,
-        /// Failures that it bears after the step.
+        /// Failures tolerated after the step.
         after: usize,
     },
-    /// The new list is even.
+    /// The step leaves an even number of voters.
     Even {
-        /// Its voters.
+        /// Number of voters after the step.
         voters: usize,
     },
-    /// More voters than `--voters` keeps.
+    /// The step takes the voter count above `--voters`.
     Beyond {
-        /// Most that are kept.
+        /// The maximum number of voters.
         most: usize,
     },
-    /// From the admission until the newcomer runs there is no quorum.
+    /// The cluster has no quorum from adding the named server until that server is running.
     NoQuorumUntilUp(String),
-    /// The vote is given only after this.
+    /// The promotion is delayed until this condition clears.
     VoteAfter(Wait),
-    /// Without a group key the newcomer must be added by name afterwards.
+    /// No gossip encryption key is set, so the operator must run `voters add` for the named server afterwards.
     AddAfterwards(String),
 }
 
-/// A wish that is not carried out.
+/// Reason why an operator's membership change request is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// No such agent is known.
@@ -97,27 +99,27 @@ pub enum Refused {
     /// The agent is not alive.
     #[error("agent {0} is not alive: start it first")]
     NotAlive(String),
-    /// The agent leaves for good.
+    /// The agent is leaving the cluster permanently.
     #[error("agent {0} leaves for good: start it again first")]
     Leaves(String),
     /// The agent is an observer.
     #[error("agent {0} is an observer, which stands beside no server: start it with --role server")]
     Observer(String),
-    /// No such member is on the list.
+    /// The server cluster has no such member.
     #[error("member {0} is not on the server's list: see `chronik-agent voters`")]
     NotListed(ServerId),
-    /// The member has no vote that another could take over.
+    /// The member to replace is not a voter.
     #[error("{0} has no vote to replace: remove it with `chronik-agent voters remove {0}`")]
     NoVoter(Named),
-    /// Nobody is there who could take the place.
+    /// No empty server is waiting to replace the voter.
     #[error("no blank server waits to take the place of {0}: start one with its agent, {hint}", hint = hint(.1))]
     NoNewcomer(Named, HasGroupKey),
-    /// It would cost the quorum, or cannot be done, for this reason.
+    /// The change would cost the quorum, or is blocked, for the given reason.
     #[error("{0}")]
     For(Wait),
 }
 
-/// True if a group key is set.
+/// True if a gossip encryption key is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HasGroupKey(pub bool);
 
@@ -160,7 +162,7 @@ impl fmt::Display for Note {
 }
 
 impl fmt::Display for Plan {
-    /// One sentence: the step, the rest and the consequences.
+    /// Formats the plan as one sentence: the first step, the later steps and the consequences.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "first {}", self.step.change)?;
         for then in &self.then {

@@ -1,13 +1,16 @@
-//! The exhaustive check of admission: every order of events in a small world, with the rules that ship.
+//! Model check of the membership change rules: runs the production code through every order of events in a bounded
+//! model.
 //!
-//! A **baseline** is the list as it was when all of it were up. A voter of the baseline crashes only while a majority of the
-//! baseline stays up, so that without admissions nothing is ever lost, and a quorum that is lost is the rules' doing. A removed
-//! one stays in the baseline until a newcomer that is up has its place. From every state that is not lost a good **end** can be
-//! reached by the rules and time alone: nobody comes back, no crash, no person.
+//! The **baseline** is the voter set as of the last time that all voters were up. A baseline voter may crash only if a
+//! majority of the baseline stays up. The quorum would therefore survive without membership changes, and any loss of
+//! quorum is caused by the rules. A removed voter stays in the baseline until a running replacement takes its place.
+//! The check also covers liveness: from every state with a quorum, the rules and timeouts alone must reach an
+//! acceptable **final state**, with no recovery, further crash or operator action.
 //!
-//! Of each state the real rules are asked, by one translation, for every step that they allow (in whatever order the agents take
-//! them), and in other instances for the one step that they give out. In the former the numbers of states are those of the
-//! model from which the rules were made, where a rule is left out as well as where none is; the tests say where not, and why.
+//! Each model state is translated into input for the real rules. Some instances explore every step that the rules
+//! allow, in any order; others explore only the step that the rules choose. In the former, the state counts match the
+//! reference model from which the rules were derived, with or without a rule disabled. The tests document the
+//! exceptions.
 #![expect(
     clippy::wildcard_enum_match_arm,
     reason = "most conditions of a server are as others to a question about a few"
@@ -27,25 +30,25 @@ use instance::Instance;
 use state::{Is, State};
 use world::World;
 
-/// The outcome of an exploration.
+/// Result of exploring one model instance.
 struct Explored {
-    /// States that were reached.
+    /// Number of states reached.
     states: usize,
-    /// States in which the quorum is lost by the rules' doing.
+    /// Number of states in which the rules have caused a loss of quorum.
     lost: usize,
-    /// States from which no good end can be reached.
+    /// Number of states from which no acceptable final state is reachable.
     endless: usize,
-    /// Least number of voters that are up in a good end, but where somebody must come.
+    /// Minimum number of running voters over all acceptable final states, excluding those that need an operator.
     least: usize,
-    /// A shortest way to a state that is lost, else to one without an end.
+    /// Shortest trace to a loss of quorum or, if there is none, to a state that cannot reach an acceptable final state.
     trace: String,
 }
 
-/// Every state, with the one that it was first reached from.
+/// The explored state graph, with the predecessor through which each state was first reached.
 struct States {
     numbers: BTreeMap<State, usize>,
     from: Vec<(usize, String)>,
-    /// States that are reached by the rules and time alone.
+    /// For each state, the successors reached by the rules and timeouts alone.
     forward: Vec<Vec<usize>>,
 }
 
@@ -116,7 +119,7 @@ fn explore(instance: &Instance) -> Explored {
     }
 }
 
-/// The states that are not lost and from which none of `ends` is reached.
+/// Returns the states that have a quorum but cannot reach any state in `ends`.
 fn without_end(states: &States, lost: &[usize], ends: Vec<usize>) -> Vec<usize> {
     let mut backward = vec![Vec::new(); states.from.len()];
     for (from, next) in states.forward.iter().enumerate() {
@@ -136,7 +139,8 @@ fn without_end(states: &States, lost: &[usize], ends: Vec<usize>) -> Vec<usize> 
     (0..has_end.len()).filter(|state| !has_end[*state]).collect()
 }
 
-/// True if nobody waits in vain, and no dead one weakens the list, unless that takes a person whom a reason names.
+/// Returns true if `state` is an acceptable final state: no server waits needlessly and no dead voter reduces fault
+/// tolerance, unless the fix needs an operator and a wait reason says so.
 fn is_good(instance: &Instance, state: &State) -> bool {
     let conditions = state.conditions();
     let has = |which: fn(Is) -> bool| conditions.iter().any(|is| which(*is));

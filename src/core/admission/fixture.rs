@@ -1,4 +1,4 @@
-//! Clusters for tests: server number 0 is `a`, and so on.
+//! Builds cluster observations for tests. Server 0 is named `a`, server 1 `b`, and so on.
 
 use std::time::{Duration, Instant};
 
@@ -8,15 +8,15 @@ use crate::{
     node::{NodeId, Role},
 };
 
-/// A server with learners and room for one, which takes none beside a voter that is down, as etcd.
+/// Capabilities of etcd: at most one learner, and no new learner while a voter is down.
 pub(super) const ETCD: Kind = Kind { learner_room: 1, can_swap: false, admits_beside_the_dead: false };
-/// A server with learners that removes and promotes in one change, as ZooKeeper.
+/// Capabilities of ZooKeeper: unlimited learners, and atomic removal plus promotion.
 pub(super) const ZOOKEEPER: Kind =
     Kind { learner_room: usize::MAX, can_swap: true, admits_beside_the_dead: true };
-/// A server without learners, as Chronik.
+/// Capabilities of Chronik: no learners.
 pub(super) const CHRONIK: Kind = Kind { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
 
-/// The time at which a test begins.
+/// Returns an arbitrary start time for a test.
 #[expect(clippy::disallowed_methods, reason = "an arbitrary time to begin with; nothing depends on it")]
 pub(super) fn start() -> Instant {
     Instant::now()
@@ -36,7 +36,7 @@ pub(super) fn member(server: usize) -> ServerId {
     letter(server).try_into().unwrap()
 }
 
-/// An agent that is alive, beside a server that is as said, and has proven itself.
+/// Returns a live, authenticated agent whose local server is in the given state.
 pub(super) fn agent(server: usize, beside: Beside) -> Agent {
     Agent {
         name: letter(server),
@@ -49,7 +49,7 @@ pub(super) fn agent(server: usize, beside: Beside) -> Agent {
     }
 }
 
-/// A member with its agent.
+/// Returns a member list entry that is linked to the agent with the same index.
 pub(super) fn listed(server: usize, is_voter: bool, seen: Seen) -> Listed {
     Listed {
         name: letter(server),
@@ -62,7 +62,7 @@ pub(super) fn listed(server: usize, is_voter: bool, seen: Seen) -> Listed {
     }
 }
 
-/// A look at a cluster of `voters`, all up, after which `joiners` wait; a group key is set.
+/// Returns an observation of `voters` running voters and `joiners` waiting servers, with a gossip encryption key set.
 pub(super) fn look(kind: Kind, voters: usize, joiners: usize) -> Look {
     let member_of = |server| (member(server), listed(server, true, Seen::CaughtUp));
     let state = |server| if server < voters { Beside::Begun } else { Beside::Waiting };
@@ -79,7 +79,7 @@ pub(super) fn look(kind: Kind, voters: usize, joiners: usize) -> Look {
     }
 }
 
-/// Makes a voter invisible to the leader; its agent is away for all if `is_gone`.
+/// Marks a member as unreachable from the leader. If `is_gone`, all agents also see its agent as having left.
 pub(super) fn down(look: &mut Look, server: usize, is_gone: bool) {
     look.list.members.get_mut(&member(server)).unwrap().seen = Seen::Down;
     if is_gone {

@@ -1,4 +1,4 @@
-//! The rules of admission over one look: every step that they allow, in the order in which steps are preferred.
+//! Applies the membership change rules to one observation, and lists every allowed change in order of preference.
 
 use std::time::{Duration, Instant};
 
@@ -16,11 +16,11 @@ use crate::{
     node::{NodeId, Role},
 };
 
-/// Time that an admitted server has to come up, and a learner that is not seen to come back (servers.md): an order of magnitude
-/// more than a server's start takes, and short beside `--replace-failed`.
+/// Time allowed for a newly added server to start, or for an unreachable learner to recover, before it is removed. This
+/// is an order of magnitude longer than a server takes to start, and short compared with `--replace-failed`.
 pub(super) const TIME_TO_COME_UP: Duration = Duration::from_secs(120);
 
-/// One look under judgement. It has nothing of its own and changes nothing.
+/// Read-only evaluator of the membership change rules for one observation of the cluster.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Judge<'a> {
     pub(super) look: &'a Look,
@@ -35,8 +35,8 @@ impl<'a> Judge<'a> {
         Self { look, times, now, rules, tally: look.tally() }
     }
 
-    /// Every step that the rules allow by themselves. Of these one is taken, the first: the order decides who is first in line,
-    /// and no order costs a quorum (the exhaustive check takes them in all orders).
+    /// Returns every automatic change that the rules allow, in order of preference. Only the first is applied. The
+    /// order does not affect safety: the model check explores all orders.
     pub(super) fn steps(&self) -> Vec<Step> {
         if self.tally.voters == 0 || !self.bears(self.tally) {
             return Vec::new();
@@ -50,18 +50,19 @@ impl<'a> Judge<'a> {
         changes.into_iter().map(|change| self.step(change)).collect()
     }
 
-    /// A change, on the condition of the list that was looked at.
+    /// Wraps a change in a step that is conditional on the observed configuration version.
     pub(super) fn step(&self, change: Change) -> Step {
         let on_version = self.look.list.version.filter(|_| self.rules.has(Rule::Version));
         Step { change, on_version }
     }
 
-    /// True if a majority of that list is up.
+    /// Returns true if a majority of the voters counted in `tally` is up.
     pub(super) fn bears(&self, tally: Tally) -> bool {
         tally.has_quorum() || !self.rules.has(Rule::Majority)
     }
 
-    /// The first voter that an odd list waits for, besides `but`: one that is gone rather than one that is down.
+    /// Returns a voter other than `but` that is down, which blocks changes while the voter count is odd. Prefers a
+    /// voter that is confirmed dead to one that is only unreachable.
     pub(super) fn first_down(&self, but: Option<&ServerId>) -> Option<(&'a ServerId, &'a Listed)> {
         let is_down = |voter: &Listed| {
             if self.rules.has(Rule::Seen) { !voter.is_up() } else { self.look.is_gone(voter) }
@@ -71,28 +72,30 @@ impl<'a> Judge<'a> {
         gone.or_else(|| down().next())
     }
 
-    /// A voter that was admitted and has not come up.
+    /// Returns the first voter that has been added but has not yet started.
     pub(super) fn first_not_up(&self) -> Option<(&'a ServerId, &'a Listed)> {
         self.look.voters().find(|(id, voter)| !voter.is_up() && self.times.not_up_since(id).is_some())
     }
 
-    /// True if a vote more is allowed by the voters that are not seen.
+    /// Returns true if unreachable voters do not block adding a voter: either the voter count is even or all voters are
+    /// up.
     pub(super) fn may_grow(&self) -> bool {
         self.tally.is_even() || self.first_down(None).is_none() || !self.rules.has(Rule::NeverOutnumber)
     }
 
-    /// True if there are fewer voters than are to be.
+    /// Returns true if the voter count is below the configured maximum.
     pub(super) fn has_place(&self) -> bool {
         self.tally.voters < self.look.most_voters() || !self.rules.has(Rule::Enough)
     }
 
-    /// A member that must first have its number known to those that stay may not go yet.
+    /// Checks that enough remaining voters have persisted the highest ordinal, so that removing `member` cannot lead to
+    /// its reuse.
     pub(super) fn may_lose_number(&self, member: &ServerId) -> Result<(), Wait> {
         self.look.numbers.as_ref().map_or(Ok(()), |numbers| numbers.may_remove(&self.look.list, member))
     }
 
-    /// Address of each member whose agent announces another than the list has. A wrong one costs at most a vote that the
-    /// majority does not need: the member is not seen anyway, or the others are a majority without it.
+    /// Returns an address update for each member whose agent advertises an address that differs from the member list. A
+    /// wrong address cannot cost the quorum, because the update requires a quorum without that member.
     fn addresses(&self) -> Vec<Change> {
         let wanted = |(id, member): (&ServerId, &Listed)| {
             let agent = self.look.agent_of(member).filter(|agent| agent.is_alive() && agent.is_proven)?;
@@ -105,7 +108,7 @@ impl<'a> Judge<'a> {
         self.look.list.members.iter().filter_map(wanted).collect()
     }
 
-    /// Removal of those that were admitted and are not up in time.
+    /// Returns removals for added voters that did not start in time, and for learners that have been down for as long.
     fn not_up(&self) -> Vec<Change> {
         let is_late = |id: &ServerId, member: &Listed| {
             let since = self.times.not_up_since(id).filter(|_| !member.is_up());
@@ -119,20 +122,22 @@ impl<'a> Judge<'a> {
             .collect()
     }
 
-    /// True if the list bears the loss of this member, and its number is known to those that stay.
+    /// Returns true if the cluster keeps its quorum without this member, and the remaining voters have persisted the
+    /// highest ordinal.
     fn may_go(&self, id: &ServerId, member: &Listed) -> bool {
         let rest = if member.is_voter { self.tally.without(member.is_up()) } else { self.tally };
         self.bears(rest) && self.may_lose_number(id).is_ok()
     }
 
-    /// Replacement of voters that are gone for long enough, and their removal where that is better than nothing.
+    /// Returns the replacements or removals for voters whose `--replace-failed` timeout has expired, longest dead
+    /// first.
     fn gone(&self) -> Vec<Change> {
         let mut due: Vec<_> = self.look.voters().filter(|(id, voter)| self.is_due(id, voter)).collect();
         due.sort_by_key(|(id, _)| self.times.gone_since(id));
         due.into_iter().filter_map(|(id, voter)| self.replacement(id, voter)).collect()
     }
 
-    /// True if a voter has been gone for `--replace-failed`.
+    /// Returns true if the voter has been dead for at least `--replace-failed`.
     pub(super) fn is_due(&self, id: &ServerId, voter: &Listed) -> bool {
         let Some(patience) = self.look.settings.replace_failed else { return false };
         let patience = if self.rules.has(Rule::Patience) { patience } else { Duration::ZERO };
@@ -143,7 +148,7 @@ impl<'a> Judge<'a> {
         since.is_some_and(|since| self.now.saturating_duration_since(since) >= patience)
     }
 
-    /// The change that a gone voter calls for, if its time has come.
+    /// Returns the change that replaces or removes a dead voter, or `None` if the voter must stay for now.
     fn replacement(&self, id: &ServerId, voter: &Listed) -> Option<Change> {
         if !self.may_go(id, voter) {
             return None;
@@ -161,24 +166,26 @@ impl<'a> Judge<'a> {
         (is_worth_it && self.first_not_up().is_none()).then(remove)
     }
 
-    /// True if a newcomer waits that the server takes only once the dead are off its list.
+    /// Returns true if a joining server is waiting but cannot be added as a learner until the dead voters are removed.
     fn needs_room(&self) -> bool {
         let has_room = self.look.list.kind.admits_beside_the_dead || self.look.learners().next().is_some();
         !has_room && self.joiners().next().is_some()
     }
 
-    /// Removal and promotion in one change, where the server can and a learner is ready.
+    /// Returns an atomic change that removes the voter and promotes a learner, if the server supports that and a
+    /// learner is ready.
     pub(super) fn swap(&self, id: &ServerId, voter: &Listed) -> Option<Change> {
         let (learner, member) = self.ready().next().filter(|_| self.look.list.kind.can_swap)?;
         Some(Change::RemoveAndPromote { voter: named(id, voter), learner: named(learner, member) })
     }
 
-    /// True if somebody waits who would take a removed one's place.
+    /// Returns true if a caught-up learner or a joining server could replace a removed voter.
     pub(super) fn has_joiner(&self) -> bool {
         self.ready().next().is_some() || self.joiners().next().is_some()
     }
 
-    /// True if a new server waits at the address of this gone voter: it can be admitted only once that one is off the list.
+    /// Returns true if a new server is waiting at this dead voter's address. It can be added only after the voter is
+    /// removed.
     fn has_heir(&self, voter: &Listed) -> bool {
         let is_heir = |(node, agent): (&NodeId, &Agent)| {
             let waits = || matches!(self.may_join(agent), Err(Wait::VoterToReplace { .. }));
@@ -187,7 +194,7 @@ impl<'a> Judge<'a> {
         self.look.agents.iter().any(is_heir)
     }
 
-    /// Removal of those that were told to leave for good.
+    /// Returns removals for the members whose agents are leaving permanently.
     fn leaving(&self) -> Vec<Change> {
         let leaves = |member: &Listed| {
             self.look.agent_of(member).is_some_and(|agent| agent.is_leaving && agent.is_alive())
@@ -199,10 +206,10 @@ impl<'a> Judge<'a> {
             .collect()
     }
 
-    /// Says whether a member may leave the list while it is well.
+    /// Checks whether a member may be removed even though it has not failed.
     ///
     /// # Errors
-    /// It may not, for that reason.
+    /// Returns the reason why the removal must wait.
     pub(super) fn may_leave(&self, id: &ServerId, member: &Listed) -> Result<(), Wait> {
         if !member.is_voter {
             return self.may_lose_number(id);
@@ -226,7 +233,7 @@ impl<'a> Judge<'a> {
         self.may_lose_number(id)
     }
 
-    /// The reason to wait for one that was admitted.
+    /// Returns the wait reason for an added member that is not up yet, with the time left until it is removed.
     pub(super) fn not_up_yet(&self, id: &ServerId, member: &Listed) -> Wait {
         let since = self.times.not_up_since(id);
         let left =
@@ -234,7 +241,7 @@ impl<'a> Judge<'a> {
         Wait::NotUpYet { member: named(id, member), left }
     }
 
-    /// Votes for learners that have caught up.
+    /// Returns promotions for the learners that have caught up.
     fn promotions(&self) -> Vec<Change> {
         if !self.has_place() || !self.may_grow() {
             return Vec::new();
@@ -242,7 +249,8 @@ impl<'a> Judge<'a> {
         self.ready().map(|(id, learner)| Change::Promote(named(id, learner))).collect()
     }
 
-    /// The learners that may have a vote: who runs, has caught up and has a living agent beside it, the oldest agent first.
+    /// Returns the learners that are ready for promotion (running, caught up and with a live agent), ordered by node
+    /// id.
     pub(super) fn ready(&self) -> impl Iterator<Item = (&'a ServerId, &'a Listed)> + use<'a> {
         let judge = *self;
         let mut ready: Vec<_> = self.look.learners().filter(|(_, learner)| judge.is_ready(learner)).collect();
@@ -250,14 +258,14 @@ impl<'a> Judge<'a> {
         ready.into_iter()
     }
 
-    /// True if a learner may have a vote as far as it is concerned.
+    /// Returns true if this learner is ready for promotion. Cluster-wide conditions are not checked.
     pub(super) fn is_ready(&self, learner: &Listed) -> bool {
         let is_willing = |agent: &Agent| agent.is_alive() && agent.role == Role::Server && !agent.is_leaving;
         let has_caught_up = learner.seen == Seen::CaughtUp || !self.rules.has(Rule::CaughtUp);
         has_caught_up && self.look.agent_of(learner).is_some_and(is_willing)
     }
 
-    /// Admissions of those that wait.
+    /// Returns the changes that add waiting servers, as learners or as voters.
     fn admissions(&self) -> Vec<Change> {
         let has_learners = self.look.list.kind.has_learners();
         let mut changes = Vec::new();
@@ -272,20 +280,20 @@ impl<'a> Judge<'a> {
         changes
     }
 
-    /// The newcomer with its number.
+    /// Describes a joining server, and assigns its ordinal if the server needs one.
     ///
     /// # Errors
-    /// The number is not known.
+    /// Fails if the next ordinal cannot be determined.
     pub(super) fn newcomer(&self, node: NodeId, agent: &Agent) -> Result<Newcomer, Wait> {
         let numbers = self.look.numbers.as_ref();
         let number = numbers.map(|numbers| numbers.next(&self.look.list)).transpose()?;
         Ok(Newcomer { node, name: agent.name.clone(), number })
     }
 
-    /// Says whether the list bears a voter more that is not up.
+    /// Checks whether a server that is not running yet can safely be added as a voter.
     ///
     /// # Errors
-    /// It does not, for that reason.
+    /// Returns the reason why the server must wait.
     pub(super) fn may_vote_at_once(&self) -> Result<(), Wait> {
         if let Some((down, voter)) = self.first_down(None).filter(|(_, voter)| self.look.is_gone(voter))
             && !(self.may_grow() && self.has_place())
@@ -310,10 +318,10 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Says whether there is room for a learner more.
+    /// Checks whether another learner can be added.
     ///
     /// # Errors
-    /// There is none, for that reason.
+    /// Returns the reason why the joining server must wait.
     pub(super) fn may_learn(&self) -> Result<(), Wait> {
         let enough = || if self.has_place() { None } else { Some(self.enough()) };
         if let Some(enough) = enough().filter(|_| !self.rules.has(Rule::Spare)) {
@@ -333,7 +341,8 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// The reason that names a voter which is not seen.
+    /// Returns the wait reason for an unreachable voter. If the voter is confirmed dead, it includes the time until
+    /// replacement.
     pub(super) fn down(&self, id: &ServerId, voter: &Listed) -> Wait {
         let voter_named = named(id, voter);
         if !self.look.is_gone(voter) {
@@ -351,23 +360,23 @@ impl<'a> Judge<'a> {
         Wait::EnoughVoters { voters: self.tally.voters, most: self.look.most_voters() }
     }
 
-    /// The agents whose servers may be admitted without a word of anybody, the oldest first.
+    /// Returns the agents whose servers may be added without an operator's request, ordered by node id.
     pub(super) fn joiners(&self) -> impl Iterator<Item = (NodeId, &'a Agent)> + use<'a> {
         let judge = *self;
         let agents = self.look.agents.iter().map(|(node, agent)| (*node, agent));
         agents.filter(move |(node, agent)| judge.is_candidate(*node, agent) && judge.may_join(agent).is_ok())
     }
 
-    /// True if an agent stands beside a server that wants to be on the list and is not.
+    /// Returns true if the agent is alive, has the server role and is not leaving, and its server is not yet a member.
     pub(super) fn is_candidate(&self, node: NodeId, agent: &Agent) -> bool {
         let is_willing = agent.is_alive() && agent.role == Role::Server && !agent.is_leaving;
         is_willing && self.look.member_of(node).is_none()
     }
 
-    /// Says whether an agent's server may be admitted without a word of anybody.
+    /// Checks whether an agent's server may be added without an operator's request.
     ///
     /// # Errors
-    /// It may not, for that reason.
+    /// Returns the reason why the server must wait.
     pub(super) fn may_join(&self, agent: &Agent) -> Result<(), Wait> {
         self.is_new(agent)?;
         if !self.look.settings.has_group_key && self.rules.has(Rule::GroupKey) {
@@ -379,10 +388,10 @@ impl<'a> Judge<'a> {
         self.has_own_address(agent)
     }
 
-    /// Says whether an agent's server is known to be blank.
+    /// Checks that an agent's server is known to have no data.
     ///
     /// # Errors
-    /// It is not, for that reason.
+    /// Fails if the server has data, has been started, or is in an unknown state.
     pub(super) fn is_new(&self, agent: &Agent) -> Result<(), Wait> {
         match agent.server {
             Beside::Begun if self.rules.has(Rule::Blank) => Err(Wait::RemovedVoter),
@@ -391,10 +400,10 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Says whether the address of an agent's server is nobody else's on the list.
+    /// Checks that no existing member uses the address of an agent's server.
     ///
     /// # Errors
-    /// It is, and that one has to go first.
+    /// Names the member with that address, which must be removed first.
     pub(super) fn has_own_address(&self, agent: &Agent) -> Result<(), Wait> {
         let same = |member: &Listed| member.address.is_some() && member.address == agent.address;
         match self.look.list.members.iter().find(|(_, member)| same(member)) {
@@ -405,7 +414,7 @@ impl<'a> Judge<'a> {
     }
 }
 
-/// A member as a step names it.
+/// Returns a member's id and display name, for use in a change or a wait reason.
 pub(super) fn named(id: &ServerId, member: &Listed) -> Named {
     Named { id: id.clone(), name: member.name.clone() }
 }

@@ -1,72 +1,73 @@
-//! The server's own list of members, as its leader has it.
+//! Types for the server cluster's member list, as reported by its leader.
 
 use std::collections::BTreeMap;
 
 use crate::{bootstrap::ServerId, node::NodeId};
 
-/// The list of members that the leader has.
+/// The server cluster's member list, as reported by its leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct List {
-    /// Abilities of this kind of server.
+    /// Reconfiguration capabilities of this kind of server.
     pub kind: Kind,
-    /// Version of the list, where the server has one and takes a change on the condition of it.
+    /// Configuration version, if the server has one and supports changes that are conditional on it.
     pub version: Option<u64>,
-    /// The members, by the server's own id for them.
+    /// The members, keyed by the id that the server cluster uses.
     pub members: BTreeMap<ServerId, Listed>,
 }
 
-/// Abilities of a kind of server.
+/// Reconfiguration capabilities of a kind of server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Kind {
-    /// Room for members without a vote: 0 where there is no such thing, 1 for etcd, `usize::MAX` without a bound.
+    /// Maximum number of learners: 0 if they are not supported, 1 for etcd, `usize::MAX` if unlimited.
     pub learner_room: usize,
-    /// True if a removal and a promotion can be one change (ZooKeeper).
+    /// True if a removal and a promotion can be applied as one atomic change (ZooKeeper).
     pub can_swap: bool,
-    /// False where the server takes no learner while it does not see a voter, whoever asks (etcd's check of changes): there a gone
-    /// one is removed first.
+    /// False if the server rejects new learners while a voter is unreachable (etcd's strict reconfiguration check). A
+    /// dead voter must then be removed before its replacement is added.
     pub admits_beside_the_dead: bool,
 }
 
 impl Kind {
-    /// True if a newcomer can run without a vote.
+    /// Returns true if the server supports learners (non-voting members).
     pub fn has_learners(self) -> bool {
         self.learner_room > 0
     }
 }
 
-/// A member on the list.
+/// An entry in the server cluster's member list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
-    /// Name for people.
+    /// Display name.
     pub name: String,
-    /// The agent beside it; `None` if none was ever known. To leave it out by mistake admits a server a second time.
+    /// Id of the member's agent, or `None` if no agent was ever known. Omitting it by mistake causes the server to be
+    /// added twice.
     pub node: Option<NodeId>,
-    /// True if it votes.
+    /// True for a voter, false for a learner.
     pub is_voter: bool,
-    /// Sight of it from the leader.
+    /// The member's health as seen by the leader.
     pub seen: Seen,
-    /// True if the list itself shows that it has run under this id, false if it shows the contrary (etcd: a member without a
-    /// name); `None` where the server's list does not tell.
+    /// True if the member list shows that the server has run under this id, false if it shows that it has not (in etcd,
+    /// a member without a name). `None` if the list does not carry this information.
     pub has_run: Option<bool>,
-    /// Address on the list, by which the others reach it, as the agents announce it.
+    /// The member's peer address, in the format in which agents advertise it.
     pub address: Option<String>,
-    /// Number that it has, where the server needs one.
+    /// The member's ordinal, if the server needs one.
     pub number: Option<u16>,
 }
 
-/// Sight of a server from the leader.
+/// A member's health as seen by the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seen {
-    /// The leader does not see it.
+    /// The leader cannot reach the member.
     Down,
-    /// It runs.
+    /// The member is running but is not known to have caught up.
     Up,
-    /// It runs, and has what the leader has but for what is under way.
+    /// The member is running and has the leader's data, except for writes in flight.
     CaughtUp,
 }
 
 impl Listed {
-    /// True if the leader sees it.
+    /// Returns true if the leader can reach this member.
     pub(super) fn is_up(&self) -> bool {
         self.seen != Seen::Down
     }

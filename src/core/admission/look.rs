@@ -1,4 +1,4 @@
-//! Input of one step: the server's list, the agents and the settings, all as they are seen in that step.
+//! Input to the membership change rules: one observation of the member list, the agents and the settings.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,133 +13,138 @@ use crate::{
     node::{NodeId, Role},
 };
 
-/// Sight of the cluster from beside the leader, taken anew for each step.
+/// One observation of the cluster from the leader's point of view, collected afresh for each membership change.
 ///
-/// Nothing in it may come from an earlier step: a decision that uses an old sight of who is up takes away a voter that has come
-/// back (the exhaustive check has the trace).
+/// It must not reuse data from an earlier observation: stale liveness data would remove a voter that has recovered. The
+/// model check has the counterexample.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Look {
-    /// The server's own list, as the leader has it.
+    /// The server cluster's member list, as reported by its leader.
     pub list: List,
-    /// The agents of this cluster that are known here, the forgotten ones included as long as the list has their servers.
+    /// The known agents of this cluster, including forgotten ones whose servers are still members.
     pub agents: BTreeMap<NodeId, Agent>,
     /// Settings of this agent.
     pub settings: Settings,
-    /// Answers about numbers, where the server needs small integers; `None` where it does not.
+    /// Highest ordinals reported by the agents, or `None` if the server does not use ordinals.
     pub numbers: Option<Numbers>,
 }
 
-/// An agent of this cluster.
+/// The observed state of one agent in this cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Agent {
-    /// Name for people.
+    /// Display name.
     pub name: String,
-    /// Sight of it from the living voters' agents.
+    /// The agent's liveness, as seen by the live voters' agents.
     pub life: Life,
-    /// Its part; observers are never admitted. `--join-only` and `--bootstrap-expect` are about the founding and do not count.
+    /// The agent's role. Observers are never added. `--join-only` and `--bootstrap-expect` affect only bootstrap and
+    /// are ignored here.
     pub role: Role,
-    /// State of the server beside it, by its last word.
+    /// State of the agent's local server, according to its latest status report.
     pub server: Beside,
-    /// True if it is of this cluster's name, sealed by the group key, and answered a challenge in this life.
+    /// True if the agent has this cluster's name, uses the gossip encryption key, and has answered a challenge in its
+    /// current generation.
     pub is_proven: bool,
-    /// True if it was told `leave --for-good`, by a word that is signed with its own key.
+    /// True if the agent has announced, in a statement signed with its own key, that it is leaving permanently
+    /// (`leave --for-good`).
     pub is_leaving: bool,
-    /// Address that it announces now for the members of its server.
+    /// The peer address that the agent currently advertises for its server.
     pub address: Option<String>,
 }
 
-/// Sight of an agent.
+/// An agent's liveness, combined from the local view and the views of the live voters' agents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Life {
-    /// It is alive, or suspected, for this agent.
+    /// The local agent sees it as alive or suspect.
     Alive,
-    /// It is away for this agent, and for some of the other living voters' agents it is not, or they were not asked.
+    /// The local agent sees it as absent, but some other live voter's agent disagrees or was not asked.
     AwayForSome(Away),
-    /// It is away for all living voters' agents.
+    /// All live voters' agents see it as absent.
     AwayForAll(Away),
 }
 
-/// Ways to be away; they all count alike, since autoscaling stops hosts in good order.
+/// Reason why an agent is absent. All reasons are treated alike, because autoscaling shuts hosts down gracefully.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Away {
-    /// It failed.
+    /// The agent was declared failed.
     Failed,
-    /// It left.
+    /// The agent left gracefully.
     Left,
-    /// It gave up its id.
+    /// The agent retired its node id.
     Retired,
-    /// An operator made the others forget it.
+    /// An operator ran `forget` for the agent.
     Forgotten,
 }
 
-/// State of the server beside an agent.
+/// State of an agent's local server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Beside {
-    /// Nobody has attested it.
+    /// The server's state has not been reported.
     Unknown,
-    /// It is blank, and none has begun here.
+    /// The server has no data, and no server has been started with this agent.
     Blank,
-    /// It is blank, was told `join`, and waits to be admitted or started.
+    /// The server has no data, was told to `join`, and is waiting to be added or started.
     Waiting,
-    /// It has begun, or holds data.
+    /// The server has been started or has data.
     Begun,
-    /// It had begun and is blank again: its data is lost, or was emptied by hand.
+    /// The server was started before but now has no data: its data directory was lost or emptied.
     Lost,
 }
 
-/// Settings of an agent that count for admission.
+/// The agent's settings that affect membership changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// `--voters`, if it is given.
+    /// Value of `--voters`, if set.
     pub voters: Option<VoterCount>,
-    /// Number of the cluster's founders, which is how many voters a server without learners has unless `--voters` is given.
+    /// Number of founders. For a server without learners, this is the default for `--voters`.
     pub founders: usize,
     /// `--replace-failed`; `None` for `never`.
     pub replace_failed: Option<Duration>,
-    /// True if a group key is set. Without one nothing is admitted by itself.
+    /// True if a gossip encryption key is set. Without one, no server is added automatically.
     pub has_group_key: bool,
 }
 
 impl Look {
-    /// The voters on the list.
+    /// Returns the voting members.
     pub(super) fn voters(&self) -> impl Iterator<Item = (&ServerId, &Listed)> {
         self.list.members.iter().filter(|(_, member)| member.is_voter)
     }
 
-    /// The members on the list that do not vote.
+    /// Returns the non-voting members.
     pub(super) fn learners(&self) -> impl Iterator<Item = (&ServerId, &Listed)> {
         self.list.members.iter().filter(|(_, member)| !member.is_voter)
     }
 
-    /// Voters, and those of them that the leader sees.
+    /// Counts the voters, and how many of them the leader can reach.
     pub(super) fn tally(&self) -> Tally {
         Tally { voters: self.voters().count(), up: self.voters().filter(|(_, voter)| voter.is_up()).count() }
     }
 
-    /// Most voters that are kept.
+    /// Returns the maximum number of voters: `--voters` if set, otherwise unlimited with learners and the number of
+    /// founders without.
     pub(super) fn most_voters(&self) -> usize {
         let unless_given = if self.list.kind.has_learners() { usize::MAX } else { self.settings.founders };
         self.settings.voters.map_or(unless_given, VoterCount::get)
     }
 
-    /// The agent beside a member.
+    /// Returns a member's agent, if it is known.
     pub(super) fn agent_of(&self, member: &Listed) -> Option<&Agent> {
         self.agents.get(&member.node?)
     }
 
-    /// The member beside an agent.
+    /// Returns the member list entry of an agent's server, if there is one.
     pub(super) fn member_of(&self, node: NodeId) -> Option<(&ServerId, &Listed)> {
         self.list.members.iter().find(|(_, member)| member.node == Some(node))
     }
 
-    /// True if the leader does not see this member and its agent is away for all living voters' agents. A member beside which
-    /// there never was an agent is not gone: nobody but an operator knows.
+    /// Returns true if the member is confirmed dead: the leader cannot reach it, and all live voters' agents see its
+    /// agent as absent. A member that never had an agent is never considered dead, because only an operator can tell.
     pub(super) fn is_gone(&self, member: &Listed) -> bool {
         let is_away = |agent: &Agent| matches!(agent.life, Life::AwayForAll(_));
         !member.is_up() && self.agent_of(member).is_some_and(is_away)
     }
 
-    /// True if the list, or where that does not tell its agent, shows that this member was admitted and has not run yet.
+    /// Returns true if the member was added but has never run. Uses the member list if it records this, and otherwise
+    /// the status reported by the member's agent.
     pub(super) fn has_never_run(&self, member: &Listed) -> bool {
         let is_waiting = || self.agent_of(member).is_some_and(|agent| agent.server == Beside::Waiting);
         !member.is_up() && member.has_run.map_or_else(is_waiting, |has_run| !has_run)
@@ -147,7 +152,7 @@ impl Look {
 }
 
 impl Agent {
-    /// True while it is alive for this agent.
+    /// Returns true if the local agent sees this agent as alive or suspect.
     pub(super) fn is_alive(&self) -> bool {
         self.life == Life::Alive
     }

@@ -1,41 +1,41 @@
-//! Majorities of a list of voters.
+//! Quorum arithmetic for a set of voters.
 
-/// Least number of a list's voters that is more than half of them.
+/// Returns the quorum size: the smallest number that is more than half of `voters`.
 pub(super) fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Number of voters, and of those that are up.
+/// The total number of voters and the number that are up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Tally {
-    /// Voters on the list.
+    /// Total number of voters.
     pub(super) voters: usize,
-    /// Voters that the leader sees.
+    /// Number of voters that the leader can reach.
     pub(super) up: usize,
 }
 
 impl Tally {
-    /// True if a majority is up.
+    /// Returns true if a majority of the voters is up.
     pub(super) fn has_quorum(self) -> bool {
         self.up >= majority(self.voters)
     }
 
-    /// True if one voter more raises the majority by none.
+    /// Returns true if the voter count is even, in which case adding a voter does not raise the quorum size.
     pub(super) fn is_even(self) -> bool {
         self.voters.is_multiple_of(2)
     }
 
-    /// The list without one of its voters.
+    /// Returns the counts after removing one voter.
     pub(super) fn without(self, voter_is_up: bool) -> Self {
         Self { voters: self.voters.saturating_sub(1), up: self.up.saturating_sub(usize::from(voter_is_up)) }
     }
 
-    /// The list with one voter more.
+    /// Returns the counts after adding one voter.
     pub(super) fn with(self, voter_is_up: bool) -> Self {
         Self { voters: self.voters.saturating_add(1), up: self.up.saturating_add(usize::from(voter_is_up)) }
     }
 
-    /// Voters that may fail before the quorum is lost.
+    /// Returns how many more voters can fail without losing the quorum.
     pub(super) fn spare(self) -> usize {
         self.up.saturating_sub(majority(self.voters))
     }

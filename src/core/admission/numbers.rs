@@ -1,10 +1,13 @@
-//! Numbers for servers that need small integers: each given once, and never again.
+//! Assigns ordinals to servers that need small integer ids. An ordinal is never reused.
 //!
-//! The founding gives 1…N. A later one is given by the admission itself: the agent beside the leader asks a majority of the
-//! present voters' agents and takes the least number above all that their reports, number files or the list show. A removal waits
-//! until a majority of those that stay have the highest number on disk, so that any majority that is asked later knows of it.
-//! Both are on the condition of the list's version; a server without versions must refuse a number in use, and an agent that slept
-//! across two changes can still give one again there, as can a removal by hand.
+//! Bootstrap assigns 1…N. To add a server later, the leader's agent queries a majority of the current voters' agents,
+//! and takes the next ordinal above all those in their reports, their ordinal files and the member list. A removal
+//! waits until a majority of the remaining voters has persisted the highest ordinal, so that any later majority knows
+//! it.
+//!
+//! Both changes are conditional on the configuration version. A server without versions must reject an ordinal that is
+//! in use. Even then, an ordinal can be reused by an agent that was paused across two changes, or after a manual
+//! removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,34 +18,35 @@ use super::{
 };
 use crate::{bootstrap::ServerId, node::NodeId};
 
-/// Answers of agents to one question, asked after the list was read and for this step alone.
+/// The agents' responses to a query for the highest assigned ordinal. They must be collected after reading the member
+/// list, and used for one change only.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Numbers {
-    /// Highest number that each agent has **on disk**: in its reports or its number file. This agent's own is among them.
+    /// Highest ordinal that each agent, including the local one, has **persisted** in its reports or its ordinal file.
     pub on_disk: BTreeMap<NodeId, u16>,
 }
 
 impl Numbers {
-    /// The highest number that the list or an answer shows.
+    /// Returns the highest ordinal in the member list or in any agent's response.
     pub fn highest(&self, list: &List) -> u16 {
         let listed = list.members.values().filter_map(|member| member.number);
         listed.chain(self.on_disk.values().copied()).max().unwrap_or(0)
     }
 
-    /// The number for a newcomer.
+    /// Returns the ordinal for the next joining server.
     ///
     /// # Errors
-    /// The voters that have answered are no majority of the voters, or the numbers are spent.
+    /// Fails if fewer than a majority of the voters' agents responded, or if the ordinals are exhausted.
     pub fn next(&self, list: &List) -> Result<u16, Wait> {
         self.is_known(list)?;
         self.highest(list).checked_add(1).ok_or(Wait::NumbersSpent)
     }
 
-    /// Says whether a member may be removed.
+    /// Checks that a member can be removed without the cluster forgetting the highest assigned ordinal.
     ///
     /// # Errors
-    /// The voters that have answered are no majority of the voters, or those that stay and have the highest number on disk are none of
-    /// what is left: those that the error names have yet to hear of it.
+    /// Fails if fewer than a majority of the voters' agents responded, or if fewer than a majority of the remaining
+    /// voters have persisted the highest ordinal. In the second case the error names the agents that lack it.
     pub fn may_remove(&self, list: &List, removed: &ServerId) -> Result<(), Wait> {
         self.is_known(list)?;
         let number = self.highest(list);
@@ -56,7 +60,8 @@ impl Numbers {
         if have >= need { Ok(()) } else { Err(Wait::NumberNotKept { number, have, need, without }) }
     }
 
-    /// Says whether a majority of the voters' agents has answered: any number that was given is known to one of them.
+    /// Checks that a majority of the voters' agents responded, which guarantees that one of them knows the highest
+    /// assigned ordinal.
     fn is_known(&self, list: &List) -> Result<(), Wait> {
         let voters: Vec<_> = list.members.values().filter(|member| member.is_voter).collect();
         let answered = voters.iter().filter(|voter| self.answer(voter).is_some()).count();

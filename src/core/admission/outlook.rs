@@ -1,4 +1,5 @@
-//! The outcome of one look: at most one step, and for each agent that waits, for what.
+//! Computes the result of evaluating one observation: at most one membership change, and a reason for each agent that
+//! must wait.
 
 use std::collections::BTreeMap;
 
@@ -11,22 +12,23 @@ use super::{
 };
 use crate::{bootstrap::ServerId, node::NodeId};
 
-/// The outcome of one look.
+/// Result of evaluating the membership change rules against one observation of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outlook {
-    /// The change to make now, if there is one. It is made or forgotten before the next look.
+    /// The change to apply now, if any. It must be applied or discarded before the next observation.
     pub step: Option<Step>,
-    /// Reasons for which agents wait: to be admitted, to get a vote, to leave. Each is told its own.
+    /// The reason why each agent is waiting for its server to be added, promoted or removed. Each agent is sent its own
+    /// reason.
     pub waits: BTreeMap<NodeId, Wait>,
 }
 
 impl Judge<'_> {
-    /// The first step that the rules allow, and the reasons of those who wait.
+    /// Returns the first change that the rules allow, and the reasons of the agents that must wait.
     pub(super) fn outlook(&self) -> Outlook {
         self.outlook_for(self.steps().into_iter().next())
     }
 
-    /// The outlook if `step` is the change that is made now.
+    /// Returns `step` together with the wait reasons of the agents that it does not affect.
     pub(super) fn outlook_for(&self, step: Option<Step>) -> Outlook {
         let agents = self.look.agents.iter().map(|(node, agent)| (*node, agent));
         let waits = agents
@@ -36,7 +38,7 @@ impl Judge<'_> {
         Outlook { step, waits }
     }
 
-    /// True if a change admits this agent's server, gives it a vote, or lets it leave.
+    /// Returns true if the change adds, promotes or removes this agent's server.
     fn is_about(&self, change: &Change, node: NodeId) -> bool {
         let is_of = |id: &ServerId| self.look.list.members.get(id).is_some_and(|it| it.node == Some(node));
         match change {
@@ -47,7 +49,7 @@ impl Judge<'_> {
         }
     }
 
-    /// The reason for which an agent waits, if it does.
+    /// Returns the reason why an agent is waiting for a membership change, or `None` if it is not waiting.
     fn wait(&self, node: NodeId, agent: &Agent) -> Option<Wait> {
         if !agent.is_alive() {
             return None;
@@ -63,10 +65,10 @@ impl Judge<'_> {
         }
     }
 
-    /// Says whether the list can be changed at all.
+    /// Checks that the cluster has the quorum that any membership change needs.
     ///
     /// # Errors
-    /// No majority of it is up.
+    /// Fails if fewer than a majority of the voters are up.
     pub(super) fn quorum(&self) -> Result<(), Wait> {
         let (up, voters) = (self.tally.up, self.tally.voters);
         if self.bears(self.tally) { Ok(()) } else { Err(Wait::QuorumLost { up, voters }) }
@@ -79,7 +81,7 @@ impl Judge<'_> {
         all.and_then(|()| self.newcomer(node, agent)).err().unwrap_or(Wait::InLine)
     }
 
-    /// The reason for which a learner has no vote.
+    /// Returns the reason why a learner has not been promoted.
     pub(super) fn learner_waits(&self, id: &ServerId, learner: &Listed) -> Wait {
         match learner.seen {
             Seen::Down => self.not_up_yet(id, learner),
@@ -88,10 +90,10 @@ impl Judge<'_> {
         }
     }
 
-    /// Says whether one that has caught up may have a vote.
+    /// Checks whether the cluster's state allows a caught-up learner to be promoted.
     ///
     /// # Errors
-    /// It may not, for that reason.
+    /// Returns the reason why the promotion must wait.
     pub(super) fn may_vote(&self) -> Result<(), Wait> {
         match self.first_down(None) {
             Some((id, voter)) if self.look.is_gone(voter) && !(self.has_place() && self.may_grow()) => {
@@ -103,7 +105,8 @@ impl Judge<'_> {
         }
     }
 
-    /// The reason to wait for a member that is not up.
+    /// Returns the wait reason for a member that is not up: it has not started yet, is confirmed dead, or is
+    /// unreachable.
     pub(super) fn absent(&self, id: &ServerId, voter: &Listed) -> Wait {
         if self.times.not_up_since(id).is_some() {
             return self.not_up_yet(id, voter);

@@ -1,8 +1,9 @@
-//! The rules for an operator's wish: as for a step of the agents' own, but for what only an operator can know.
+//! Plans the membership changes that an operator requests.
 //!
-//! A word may go beyond `--voters`, do without a group key, replace a voter that is not gone, and take a single voter without
-//! learners through the admission of a second. It never leaves a list less than a majority of which is up but for that last
-//! one, which says so.
+//! The rules are those for automatic changes, relaxed where the operator knows more than the agents. A request may
+//! exceed `--voters`, work without a gossip encryption key, replace a voter that is not confirmed dead, and add a
+//! second voter to a single-voter cluster without learners. Only that last case leaves the cluster without a quorum,
+//! until the new server starts, and the plan warns about it.
 
 use super::{
     ask::{Answer, Ask, HasGroupKey, Note, Plan, Refused, Then},
@@ -18,10 +19,10 @@ use crate::{
     node::{NodeId, Role},
 };
 
-/// Outcome of a judgement over a wish.
+/// Result of evaluating an operator's membership change request.
 type Judged = Result<Answer, Refused>;
 
-/// A judge of operators' wishes.
+/// Evaluator that turns an operator's membership change request into a plan.
 pub(super) struct Planner<'a> {
     judge: Judge<'a>,
 }
@@ -31,10 +32,10 @@ impl<'a> Planner<'a> {
         Self { judge }
     }
 
-    /// The answer to a wish.
+    /// Evaluates a request to add, remove or replace a voter.
     ///
     /// # Errors
-    /// It is refused, and the error says why and what to do.
+    /// Fails if the request is refused. The error gives the cause and the fix.
     pub(super) fn answer(&self, ask: &Ask) -> Judged {
         match ask {
             Ask::Add(node) => self.add(*node),
@@ -53,7 +54,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// A vote for a learner.
+    /// Plans the promotion of an existing learner.
     fn add_vote(&self, id: &ServerId, learner: &Listed) -> Judged {
         self.judge.quorum().map_err(Refused::For)?;
         self.willing_beside(learner)?;
@@ -65,7 +66,7 @@ impl<'a> Planner<'a> {
         Ok(self.does(Change::Promote(named(id, learner)), Vec::new(), notes))
     }
 
-    /// An admission.
+    /// Plans the addition of a server that is not yet a member.
     fn add_newcomer(&self, node: NodeId, agent: &Agent) -> Judged {
         willing(agent)?;
         self.judge.quorum().map_err(Refused::For)?;
@@ -100,7 +101,7 @@ impl<'a> Planner<'a> {
         Ok(self.does(Change::AdmitVoter(newcomer), vec![Then::Starts(name)], notes))
     }
 
-    /// Says whether one vote more is allowed by those that are down.
+    /// Checks that no unreachable voter blocks adding another voter.
     fn grows(&self) -> Result<(), Wait> {
         match self.judge.first_down(None).filter(|_| !self.judge.may_grow()) {
             Some((id, voter)) => Err(self.judge.absent(id, voter)),
@@ -117,7 +118,8 @@ impl<'a> Planner<'a> {
         Ok(self.does(Change::Remove(named(id, member), Removal::Asked), Vec::new(), notes))
     }
 
-    /// Says whether an operator may remove a member: one that is up as if it left, one that is down if the others are a majority.
+    /// Checks whether an operator may remove a member. A running voter is subject to the rules for leaving permanently.
+    /// A voter that is down may be removed if the remaining voters have a quorum.
     fn may_be_removed(&self, id: &ServerId, member: &Listed) -> Result<(), Wait> {
         if member.is_up() || !member.is_voter || self.judge.tally.voters <= 1 {
             return self.judge.may_leave(id, member);
@@ -158,7 +160,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The first step where a newcomer must run as a learner before the voter goes.
+    /// Plans a replacement in which the new server joins as a learner. The learner is added before the old voter is
+    /// removed, unless that voter is down and the server therefore rejects new learners.
     fn replaced_by_a_learner(&self, id: &ServerId, voter: &Listed) -> Judged {
         if let Some((learner_id, learner)) = self.judge.look.learners().next() {
             return Ok(Answer::Waits(self.judge.learner_waits(learner_id, learner)));
@@ -175,7 +178,7 @@ impl<'a> Planner<'a> {
         Ok(self.does(Change::AdmitLearner(newcomer), then, Vec::new()))
     }
 
-    /// The removal as the first step of a replacement.
+    /// Plans a replacement that starts by removing the old voter.
     fn removed_for(&self, id: &ServerId, voter: &Listed, then: Vec<Then>, own: Option<&str>) -> Judged {
         self.may_be_removed(id, voter).map_err(Refused::For)?;
         let mut notes = self.notes(self.judge.tally.without(voter.is_up()));
@@ -184,8 +187,8 @@ impl<'a> Planner<'a> {
         Ok(self.does(Change::Remove(named(id, voter), Removal::Asked), then, notes))
     }
 
-    /// The agent that can take this voter's place only once it is off the list: beside the same server with its data lost, or a
-    /// new one at the same address.
+    /// Returns an agent whose server can replace this voter only after the voter is removed: either the voter's own
+    /// agent, if its server has lost its data, or a new agent at the same address.
     fn takes_its_own_place(&self, voter: &Listed) -> Option<&Agent> {
         if voter.is_up() {
             return None;
@@ -205,7 +208,7 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// The way of a newcomer to its vote.
+    /// Returns the steps by which a joining server becomes a running voter.
     fn arrival(&self, agent: &Agent) -> Vec<Then> {
         let name = agent.name.clone();
         if self.judge.look.list.kind.has_learners() {
@@ -226,7 +229,7 @@ impl<'a> Planner<'a> {
         Answer::Does(Plan { step: self.judge.step(change), then, notes })
     }
 
-    /// Consequences of a list with one voter more.
+    /// Returns the notes for the operator about adding one voter.
     fn grown_notes(&self, is_up: bool) -> Vec<Note> {
         let new = self.judge.tally.with(is_up);
         let mut notes = self.notes(new);
@@ -235,7 +238,8 @@ impl<'a> Planner<'a> {
         notes
     }
 
-    /// Consequences of a new list.
+    /// Returns the notes for the operator about the new voter count: a change in fault tolerance, or an even number of
+    /// voters.
     fn notes(&self, new: Tally) -> Vec<Note> {
         let (before, after) = (self.judge.tally.spare(), new.spare());
         let spare = (before != after).then_some(Note::Spare { before, after });
@@ -244,7 +248,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Says whether an agent's server can be a member at all.
+/// Checks that an agent is eligible to have its server added: it is alive, is not an observer and is not leaving.
 fn willing(agent: &Agent) -> Result<(), Refused> {
     if agent.role == Role::Observer {
         return Err(Refused::Observer(agent.name.clone()));

@@ -1,7 +1,8 @@
-//! Properties of every step over random looks, and the rules that these miss where they are left out.
+//! Property tests of the membership change rules over random observations, with mutation tests that disable one rule at
+//! a time.
 //!
-//! The oracle reads the looks alone and knows none of the judge's own questions. What it cannot see, since nothing happens, is
-//! for the exhaustive check: a rule that only makes the agents do something.
+//! The oracle reads only the observations and shares no predicates with the implementation. It can detect an unsafe
+//! change but not a missing one, so rules that only ensure progress are left to the model check.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,13 +19,13 @@ use super::{
 };
 use crate::node::Role;
 
-/// Servers of a random cluster.
+/// Number of servers in a random cluster.
 const SERVERS: usize = 7;
 
-/// A random cluster, and how it looked before: each look with the time to the next one.
+/// A sequence of observations of a random cluster, each with the delay until the next.
 type History = Vec<(Look, Duration)>;
 
-/// The dice of one history; the same seed gives the same history.
+/// Random generator for one history of observations. The same seed gives the same history.
 struct Dice(StdRng);
 
 impl Dice {
@@ -81,7 +82,7 @@ impl Dice {
         }
     }
 
-    /// A server's agent and its place on the list, anew.
+    /// Replaces one server's agent and member list entry with random ones, or omits them.
     fn change(&mut self, look: &mut Look, server: usize) {
         look.agents.remove(&id(server));
         look.list.members.remove(&member(server));
@@ -93,7 +94,7 @@ impl Dice {
         }
     }
 
-    /// Looks of which each may differ from the one before in one server.
+    /// Generates a sequence of observations in which consecutive ones differ in at most one server.
     fn history(&mut self) -> History {
         let kind = self.one_of(&[ETCD, ZOOKEEPER, CHRONIK]);
         let mut look = fixture::look(kind, 0, 0);
@@ -132,7 +133,8 @@ fn history(seed: u64) -> History {
     Dice(StdRng::seed_from_u64(seed)).history()
 }
 
-/// Time for which `is` held in every look up to the last one, no two of them too far apart.
+/// Returns how long the predicate `is` has held continuously, up to the last observation. A gap of more than 60 seconds
+/// between observations ends the period.
 fn held(history: &History, is: impl Fn(&Look) -> bool) -> Duration {
     let mut held = Duration::ZERO;
     let mut looks = history.iter().rev();
@@ -167,7 +169,7 @@ fn is_ready(look: &Look, listed: &Listed) -> bool {
     !listed.is_voter && listed.seen == Seen::CaughtUp && agent_of(look, listed).is_some_and(is_willing)
 }
 
-/// Voters, and those of them that are up, after a change.
+/// Returns the total number of voters and the number that are up after `change`.
 fn after(look: &Look, change: &Change) -> (usize, usize) {
     let count = voters(look).len();
     let up = voters(look).iter().filter(|voter| voter.seen != Seen::Down).count();
@@ -196,7 +198,7 @@ macro_rules! rule {
     };
 }
 
-/// Says whether a step of the agents' own is as it must be.
+/// Checks an automatic membership change against the safety properties, and returns the first one that it violates.
 fn is_sound(history: &History, step: &Step) -> Result<(), &'static str> {
     let look = &history.last().unwrap().0;
     let (count, up) = after(look, &step.change);
@@ -242,7 +244,7 @@ fn is_sound(history: &History, step: &Step) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// True if a voter shows that it has never run.
+/// Returns true if a voter has been added but has never run.
 fn has_pending(look: &Look) -> bool {
     voters(look).iter().any(|voter| {
         let waits = agent_of(look, voter).is_some_and(|agent| agent.server == Beside::Waiting);
@@ -278,7 +280,7 @@ fn is_removal_sound(
                 is_willing(agent) && is_blank && !listed(**node)
             });
             let addresses: Vec<_> = waiting.map(|(_, agent)| &agent.address).collect();
-            // Two with one address are never both on the list.
+            // Two members never share an address, so a replacement at the same address needs the removal first.
             let inherits = addresses.contains(&&look.list.members[removed].address);
             let Kind { learner_room, admits_beside_the_dead, .. } = look.list.kind;
             let learns = look.list.members.values().any(|member| !member.is_voter);
@@ -309,7 +311,7 @@ fn is_removal_sound(
     Ok(())
 }
 
-/// Every step that the rules allow after this history.
+/// Returns every change that the rules allow after this history of observations.
 fn steps(history: &History, rules: Rules) -> Vec<Step> {
     let mut now = fixture::start();
     let mut times = Times::default();
@@ -376,14 +378,14 @@ proptest! {
     }
 }
 
-/// The check that misses a rule where it is left out.
+/// The kind of test that fails when a rule is disabled.
 #[derive(PartialEq, Eq)]
 enum By {
-    /// The exhaustive check, in `checker/instances`.
+    /// The model check in `checker/instances`.
     Search,
-    /// The properties above.
+    /// The property tests in this file.
     Property,
-    /// Both.
+    /// Both the model check and the property tests.
     Both,
 }
 
@@ -424,7 +426,7 @@ fn each_rule_that_keeps_from_a_step_is_missed() {
 
 #[test]
 fn a_random_kind_is_each_kind() {
-    // The properties say something about each only if they meet it.
+    // The properties cover a combination of server kind and change only if the generator produces it.
     let mut met: Vec<(Kind, std::mem::Discriminant<Change>)> = Vec::new();
     for seed in 0..20_000 {
         let history = history(seed);
@@ -436,7 +438,7 @@ fn a_random_kind_is_each_kind() {
         }
     }
     let of = |kind: Kind| met.iter().filter(|(met, _)| *met == kind).count();
-    // Chronik: admitted with a vote, promoted (it may be listed so), removed, another address; etcd: admitted without a vote,
-    // promoted, removed, another address; ZooKeeper: in one change, too.
+    // Chronik: add voter, promote (the random member list may contain a learner), remove, update address. etcd: add
+    // learner, promote, remove, update address. ZooKeeper: as etcd, plus atomic remove-and-promote.
     assert_eq!((of(CHRONIK), of(ETCD), of(ZOOKEEPER)), (4, 4, 5));
 }

@@ -1,56 +1,56 @@
-//! The rules by name, so that the checks can leave out each of them and see what goes wrong.
+//! Names the membership change rules, so that tests can disable each one and show what breaks.
 //!
-//! That gone is looked at anew in each step is no rule of its own: [`super::times::Times`] forgets who is not gone, and an old look
-//! is a broken promise of the caller's.
+//! Re-checking that a voter is still dead before each change is not a separate rule. [`super::times::Times`] resets the
+//! timer of a voter that has recovered, and the caller must not pass a stale observation.
 
-/// One rule of admission. Each is caught by the exhaustive check or by the property test if it is left out.
+/// One membership change rule. Disabling any of them makes the model check or the property tests fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rule {
-    /// Nothing is changed without a majority of the list, nor so that less than one of the new list is up.
+    /// A change needs a quorum in both the old and the new configuration.
     Majority,
-    /// Nobody gets a vote with its admission where there are learners.
+    /// If the server supports learners, a joining server is never added directly as a voter.
     LearnerFirst,
-    /// A learner gets a vote only once it runs and has caught up.
+    /// A learner is promoted only once it is running and has caught up.
     CaughtUp,
-    /// No vote makes the list even while a voter is not seen.
+    /// While a voter is unreachable, no voter is added if that would make the voter count even.
     NeverOutnumber,
-    /// A voter that is not seen counts as down, whether it is gone or not.
+    /// A voter that the leader cannot reach counts as down, even if it is not confirmed dead.
     Seen,
-    /// Without learners, nobody is admitted while an admitted one is not up.
+    /// Without learners, no server is added while a previously added one has not started.
     OneAtATime,
-    /// Without learners, a majority of the new list is up without the newcomer.
+    /// Without learners, a majority of the new configuration must be up, not counting the joining server.
     NewMajority,
-    /// No more voters than `--voters`.
+    /// The voter count never exceeds `--voters`.
     Enough,
-    /// A joiner that has no place among the voters runs without a vote.
+    /// A joining server runs as a learner if the voter count is already at its maximum.
     Spare,
-    /// A server that is not blank is not admitted: a removed one keeps the votes that it gave.
+    /// A server that has data is not added, because a removed voter still holds its old Raft votes.
     Blank,
-    /// Without a group key nothing is admitted by itself.
+    /// Without a gossip encryption key, no server is added automatically.
     GroupKey,
-    /// An agent is admitted only if it has proven itself.
+    /// A server is added only if its agent has proved that it holds the gossip encryption key.
     Proven,
-    /// A voter is gone only if its agent is away for all living voters' agents.
+    /// A voter counts as dead only if all live voters' agents see its agent as absent.
     Gone,
-    /// A gone voter is replaced after `--replace-failed`.
+    /// A dead voter is replaced only after the `--replace-failed` timeout.
     Patience,
-    /// An even list removes the gone one without a joiner.
+    /// If the voter count is even, a dead voter is removed even without a replacement.
     Even,
-    /// An odd list of a server with learners removes the gone one only for a learner that has caught up.
+    /// With learners and an odd voter count, a dead voter is removed only once a learner has caught up.
     First,
-    /// An odd list without learners removes the gone one only for a joiner.
+    /// Without learners and with an odd voter count, a dead voter is removed only if a joining server is waiting.
     Joiner,
-    /// An admitted one that does not come up is removed again, by whoever is beside the leader then.
+    /// If an added server does not start, the current leader's agent removes it.
     NotUp,
-    /// It has two minutes.
+    /// An added server is given two minutes to start before it is removed.
     TwoMinutes,
-    /// Nobody leaves an odd list for good while another voter is down.
+    /// With an odd voter count, no voter leaves permanently while another voter is down.
     Leaver,
-    /// A change is on the condition of the version of the list that was looked at.
+    /// Each change is conditional on the observed configuration version.
     Version,
 }
 
-/// The rules that hold: all of them, but for checks.
+/// The set of enabled rules. Only tests disable one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Rules {
     left_out: Option<Rule>,
@@ -85,15 +85,15 @@ impl Rule {
 }
 
 impl Rules {
-    /// All rules.
+    /// The production rule set, with every rule enabled.
     pub(super) const ALL: Self = Self { left_out: None };
 
-    /// True if a rule holds.
+    /// Returns true if `rule` is enabled.
     pub(super) fn has(self, rule: Rule) -> bool {
         self.left_out != Some(rule)
     }
 
-    /// All rules but one.
+    /// Returns the rule set with `rule` disabled.
     #[cfg(test)]
     pub(super) const fn without(rule: Rule) -> Self {
         Self { left_out: Some(rule) }

@@ -16,7 +16,7 @@ use crate::bootstrap::ServerId;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Safeguards {
-    /// Members that could not be checked, each with the error. The look lists them as [`Seen::Down`].
+    /// Members that could not be checked, each with the error. The observation lists them as [`Seen::Down`].
     pub unknown: BTreeMap<ServerId, String>,
     /// Describes a missing replica, or the failure to check for one. `None` if replication is complete.
     pub replication_pending: Option<String>,
@@ -28,9 +28,9 @@ pub struct Safeguards {
 pub enum Hold {
     /// The outcome depends on a member whose state is unknown.
     MemberUnknown {
-        /// The member.
+        /// The member whose state is unknown.
         member: Named,
-        /// The error of the check.
+        /// The error from the failed health check.
         error: String,
     },
     /// The change would remove a running voter before replication is complete.
@@ -47,7 +47,7 @@ impl Safeguards {
         look
     }
 
-    /// The hold that names the first unknown member.
+    /// Returns a hold that names the first member whose state is unknown, if there is one.
     pub(super) fn unknown_hold(&self, look: &Look) -> Option<Hold> {
         self.unknown.iter().find_map(|(id, error)| {
             let member = Named { id: id.clone(), name: look.list.members.get(id)?.name.clone() };
@@ -55,7 +55,7 @@ impl Safeguards {
         })
     }
 
-    /// The hold for a change that removes a voter which may be running, while replication is pending.
+    /// Returns a hold if `change` removes a voter that may be running while replication is incomplete.
     pub(super) fn replication_hold(&self, change: &Change, look: &Look) -> Option<Hold> {
         let (Change::Remove(removed, _) | Change::RemoveAndPromote { voter: removed, .. }) = change else {
             return None;
@@ -67,7 +67,7 @@ impl Safeguards {
 }
 
 impl Hold {
-    /// The reason code in API responses.
+    /// Returns the reason code used in API responses.
     pub fn code(&self) -> &'static str {
         match self {
             Self::MemberUnknown { .. } => "member_unknown",

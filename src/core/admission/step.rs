@@ -1,76 +1,77 @@
-//! Output of one step: a change of the list, with the condition on which it is made.
+//! Output of the membership change rules: one change, with its precondition.
 
 use std::fmt;
 
 use crate::{bootstrap::ServerId, node::NodeId};
 
-/// One change, to be made at the leader.
+/// One membership change to apply at the leader, with its precondition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
-    /// The change.
+    /// The change to apply.
     pub change: Change,
-    /// Version that the list must still have for the change to be made; `None` where the server has no versions. A server that
-    /// refuses has the step forgotten and the list looked at anew.
+    /// Configuration version that must still be current for the change to apply, or `None` if the server has no
+    /// versions. If the server rejects the change, the caller discards it and observes the cluster again.
     pub on_version: Option<u64>,
 }
 
-/// A member on the list, as a step or a sentence names it.
+/// A member's id and display name, as used in changes and messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Named {
-    /// The server's own id for it.
+    /// The member's id in the server cluster.
     pub id: ServerId,
-    /// Name for people.
+    /// Display name.
     pub name: String,
 }
 
-/// An agent whose server is to be admitted.
+/// A joining server, identified by its agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Newcomer {
-    /// The agent.
+    /// Node id of the joining server's agent.
     pub node: NodeId,
-    /// Name for people.
+    /// Display name.
     pub name: String,
-    /// Number that its server gets, where servers need one: it is told after the admission.
+    /// Ordinal assigned to the server, if it needs one. Its agent is sent the ordinal only after the server has been
+    /// added.
     pub number: Option<u16>,
 }
 
-/// A change of the list.
+/// A change to the server cluster's membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Takes a server in without a vote; it is started after that.
+    /// Adds a server as a learner. The server is started afterwards.
     AdmitLearner(Newcomer),
-    /// Takes a server in with a vote, where the server has no learners; it is started after that.
+    /// Adds a server directly as a voter, if learners are not supported. The server is started afterwards.
     AdmitVoter(Newcomer),
-    /// Gives a learner its vote.
+    /// Promotes a learner to voter.
     Promote(Named),
     /// Removes a member.
     Remove(Named, Removal),
-    /// Removes a voter and gives a learner its vote, as one change.
+    /// Removes a voter and promotes a learner in one atomic change.
     RemoveAndPromote {
-        /// The voter that goes.
+        /// The voter to remove.
         voter: Named,
-        /// The learner that takes its place.
+        /// The learner to promote.
         learner: Named,
     },
-    /// Gives a member the address that its agent announces.
+    /// Updates a member's peer address to the one that its agent advertises.
     UpdateAddress {
-        /// The member.
+        /// The member to update.
         member: Named,
-        /// Its new address.
+        /// The new peer address.
         address: String,
     },
 }
 
-/// Cause of a removal.
+/// Reason for removing a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Removal {
-    /// Admitted, and not up in time.
+    /// The member was added but did not start in time, or is a learner that has been down for as long.
     NotUp,
-    /// Gone for `--replace-failed`.
+    /// The voter has been dead for at least `--replace-failed`.
     Gone,
-    /// Told `leave --for-good`.
+    /// The member's agent is leaving permanently (`leave --for-good`).
     Leaves,
-    /// Asked for by an operator.
+    /// An operator requested the removal.
     Asked,
 }
 

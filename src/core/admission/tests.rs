@@ -1,4 +1,4 @@
-//! Stories of single rules: a look, and all that follows.
+//! Scenario tests for the individual membership change rules.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::node::Role;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// The outlook of an agent that has seen nothing else for so many minutes.
+/// Returns the result after the same observation has been repeated once a minute for `minutes` minutes.
 fn after_minutes(look: &Look, minutes: u32) -> Outlook {
     let mut admission = Admission::default();
     let begin = start();
@@ -22,12 +22,12 @@ fn after_minutes(look: &Look, minutes: u32) -> Outlook {
     admission.handle_look(look, begin + MINUTE * minutes)
 }
 
-/// The step as it is told, after so many minutes.
+/// Returns the description of the change chosen after `minutes` minutes, or an empty string if there is none.
 fn step(look: &Look, minutes: u32) -> String {
     after_minutes(look, minutes).step.map(|step| step.change.to_string()).unwrap_or_default()
 }
 
-/// The code of each reason to wait.
+/// Returns the name and reason code of each waiting agent.
 fn waits(look: &Look) -> Vec<(String, &'static str)> {
     let waits = after_minutes(look, 0).waits;
     waits.into_iter().map(|(node, wait)| (look.agents[&node].name.clone(), wait.code())).collect()
@@ -54,7 +54,7 @@ fn told(answer: Answer) -> String {
     }
 }
 
-/// The answer to a wish, or its refusal, as it is told.
+/// Evaluates an operator's request, and returns the response or the refusal as text.
 fn ask(look: &Look, ask: &Ask) -> String {
     match Admission::default().ask(ask, look, start()) {
         Ok(answer) => told(answer),
@@ -117,7 +117,7 @@ fn an_odd_list_keeps_a_gone_voter_until_a_newcomer_is_ready_and_an_even_one_does
     assert_eq!(step(&without, 0), "admit d with a vote");
 }
 
-/// Seen with etcd 3.4.23: it refuses a learner as long as any voter is not connected, with the key and without.
+/// etcd 3.4.23 was observed to reject a new learner while any voter is disconnected, with or without the key.
 #[test]
 fn a_server_that_takes_no_learner_beside_the_dead_has_these_removed_first() {
     let mut look = look(ETCD, 3, 1);
@@ -244,7 +244,7 @@ fn who_may_not_be_admitted_is_told_why() {
     assert_eq!(wait(pending), Some("admitted_not_up"));
 }
 
-/// A host that died was set up anew, under its old name and address.
+/// A failed host is rebuilt with its old name and address.
 #[test]
 fn a_new_server_at_the_address_of_a_gone_voter_takes_its_place() {
     for kind in [ETCD, CHRONIK] {
@@ -263,7 +263,8 @@ fn a_new_server_at_the_address_of_a_gone_voter_takes_its_place() {
     }
 }
 
-/// Redis can only forget all that are down at once: two that died together would keep each other on its list.
+/// Redis can only remove all unreachable members at once, so two that failed together would otherwise block each
+/// other's removal.
 #[test]
 fn those_that_are_gone_for_as_long_may_go_together() {
     let mut look = look(CHRONIK, 5, 2);

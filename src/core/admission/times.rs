@@ -1,4 +1,5 @@
-//! The only memory of admission: since when a member is gone, and since when an admitted one is not up.
+//! Tracks how long each voter has been dead, and how long each added member has failed to start. These timers are the
+//! only state that the membership change rules keep.
 
 use std::{
     collections::BTreeMap,
@@ -8,11 +9,12 @@ use std::{
 use super::{list::Listed, look::Look};
 use crate::bootstrap::ServerId;
 
-/// Longest time between two looks over which a state counts as having lasted: a few looks that come every few seconds may be
-/// missed, and after a pause nobody knows what was in between.
+/// Maximum gap between two observations before the timers are reset. Observations come every few seconds, so a few may
+/// be missed, but after a longer pause a member may have recovered unnoticed.
 pub(super) const LOOKS_APART: Duration = Duration::from_secs(60);
 
-/// Times since which members have been in a state without a break, as far as the looks of this agent tell.
+/// Timers that record since when each member has continuously been dead or not started, according to this agent's
+/// observations.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Times {
     last: Option<Instant>,
@@ -21,7 +23,8 @@ pub(super) struct Times {
 }
 
 impl Times {
-    /// Takes in a look. A member that is not gone in it loses its time, one that is keeps the time that it has.
+    /// Updates the timers from an observation. A timer keeps running while its condition holds, and is cleared
+    /// otherwise.
     pub(super) fn observe(&mut self, look: &Look, now: Instant) {
         let is_fresh = self.last.is_some_and(|last| now.saturating_duration_since(last) <= LOOKS_APART);
         if !is_fresh {
@@ -31,7 +34,8 @@ impl Times {
         self.last = Some(now);
         let not_up = std::mem::take(&mut self.not_up);
         let is_gone = |_: &ServerId, member: &Listed| member.is_voter && look.is_gone(member);
-        // A voter that was seen never to have run stays one until it is up: its agent may say meanwhile that it has begun.
+        // A voter that was seen as never started keeps that status until it is up, even if its agent reports a start in
+        // the meantime.
         let is_not_up = |id: &ServerId, member: &Listed| {
             let is_noted = not_up.contains_key(id) && member.has_run != Some(true);
             !member.is_up() && (!member.is_voter || is_noted || look.has_never_run(member))
@@ -40,18 +44,19 @@ impl Times {
         self.gone = kept(&self.gone, look, now, is_gone);
     }
 
-    /// Time since which a voter is gone.
+    /// Returns the time since which a voter has been dead, or `None` if it is not.
     pub(super) fn gone_since(&self, member: &ServerId) -> Option<Instant> {
         self.gone.get(member).copied()
     }
 
-    /// Time since which a voter was admitted and is not up, or a learner is not up.
+    /// Returns the time since which an added voter has been waiting to start, or a learner has been down.
     pub(super) fn not_up_since(&self, member: &ServerId) -> Option<Instant> {
         self.not_up.get(member).copied()
     }
 }
 
-/// The members that `is` says yes to, each with its time, or `now` if it is new.
+/// Returns the start times of the members that match the predicate `is`: the time in `before`, or `now` for a new
+/// match.
 fn kept(
     before: &BTreeMap<ServerId, Instant>,
     look: &Look,

@@ -1,21 +1,23 @@
-//! The number of voters that an operator wants.
+//! Validates the target number of voters (`--voters`).
 
 use std::fmt;
 
-/// Value of `--voters`: odd, since an even list bears no more failures than the odd one below it.
+/// Value of `--voters`. It must be odd, because an even number of voters tolerates no more failures than one voter
+/// fewer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct VoterCount(u16);
 
-/// Most voters without a warning: each more slows down every write, and 7 bear three failures.
+/// Largest voter count that causes no warning. Every additional voter slows down writes, and 7 already tolerate three
+/// failures.
 const WITHOUT_A_WARNING: u16 = 7;
 
 impl VoterCount {
-    /// The number itself.
+    /// Returns the number of voters.
     pub fn get(self) -> usize {
         usize::from(self.0)
     }
 
-    /// Warning that belongs to it, if there is one.
+    /// Returns a warning if the count is high enough to slow down writes needlessly.
     pub fn warning(self) -> Option<String> {
         (self.0 > WITHOUT_A_WARNING).then(|| {
             format!(
@@ -32,19 +34,19 @@ impl fmt::Display for VoterCount {
     }
 }
 
-/// Error: a number of voters that no list should have.
+/// Error for an invalid `--voters` value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidVoterCount {
-    /// No voters.
+    /// The value is zero.
     #[error("--voters 0 keeps no voter: give an odd number, or leave it out")]
     Zero,
-    /// An even number of voters.
+    /// The value is even.
     #[error("--voters {0} is even and bears no more failures than {below}: give --voters {below}{above}", below = .0 - 1, above = or_above(*.0))]
     Even(u16),
 }
 
 impl InvalidVoterCount {
-    /// The error as the end of a sentence that begins with flag and value.
+    /// Returns the error message without its leading flag and value, for callers that print those themselves.
     pub fn advice(&self) -> String {
         let text = self.to_string();
         let (_, advice) = text.split_once("--voters ").unwrap_or_default();
@@ -52,7 +54,7 @@ impl InvalidVoterCount {
     }
 }
 
-/// The odd number above an even one, as the end of a sentence.
+/// Returns the message suffix that suggests the next odd value, or an empty string on overflow.
 fn or_above(even: u16) -> String {
     even.checked_add(1).map_or_else(String::new, |above| format!(" or --voters {above}"))
 }

@@ -1,96 +1,98 @@
-//! Reasons for which a server is not admitted, has no vote yet, or does not leave yet; and for which an operator is refused.
+//! Reasons why a server is not yet added, promoted or removed, or why an operator's request is refused.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
 use super::step::Named;
 use crate::node::NodeId;
 
-/// Reason to wait. [`Wait::code`] is for programs, the printed text, with its remedy, for people.
+/// Reason why a membership change must wait. [`Wait::code`] is machine-readable; the `Display` text describes the
+/// problem and its fix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Wait {
-    /// A voter is gone and has not been replaced yet.
+    /// A voter is confirmed dead and has not been replaced yet.
     VoterToReplace {
-        /// The voter.
+        /// The dead voter.
         voter: Named,
-        /// Time until it is replaced; `None` if `--replace-failed never` is set.
+        /// Time until the voter is replaced, or `None` with `--replace-failed never`.
         left: Option<Duration>,
     },
-    /// The leader does not see a voter, and it is not gone.
+    /// The leader cannot reach a voter, but that voter is not confirmed dead.
     VoterDown {
-        /// The voter.
+        /// The unreachable voter.
         voter: Named,
     },
-    /// There are as many voters as are to be.
+    /// The cluster already has the maximum number of voters.
     EnoughVoters {
-        /// Number of voters.
+        /// Current number of voters.
         voters: usize,
-        /// Most that are kept.
+        /// Maximum number of voters.
         most: usize,
     },
-    /// The server is not blank and not on the list.
+    /// The server has data but is not a member, as happens after a removal.
     RemovedVoter,
-    /// Nobody has attested the server.
+    /// It has not been reported whether the server has data.
     ServerUnknown,
-    /// No group key is set, and nobody has asked for it by name.
+    /// No gossip encryption key is set, so the server is added only on an operator's request.
     NoGroupKey,
-    /// The agent has not proven itself.
+    /// The agent has not proved that it holds the gossip encryption key.
     NotProven,
-    /// No majority of the list is up.
+    /// Fewer than a majority of the voters are up.
     QuorumLost {
-        /// Voters that are up.
+        /// Number of voters that are up.
         up: usize,
-        /// Voters on the list.
+        /// Total number of voters.
         voters: usize,
     },
-    /// Another learner has the room that there is.
+    /// The cluster has reached its learner limit, so an existing learner must be promoted first.
     LearnerFirst {
-        /// That learner.
+        /// The existing learner.
         learner: Named,
     },
-    /// A member at this server's address is on the list.
+    /// An existing member has the same address as this server.
     AddressListed {
-        /// That member.
+        /// The member with that address.
         member: Named,
     },
-    /// It runs without a vote and has not caught up.
+    /// The server is a learner and has not caught up yet.
     CatchingUp,
-    /// An admitted server is not up.
+    /// A server has been added but is not up.
     NotUpYet {
-        /// That server.
+        /// The member that is not up.
         member: Named,
-        /// Time until it is removed again; `None` if nobody knows that it never ran.
+        /// Time until the member is removed, or `None` if it is not known never to have run.
         left: Option<Duration>,
     },
-    /// The list has one voter, and the server has no learners.
+    /// The cluster has one voter and does not support learners, so adding a second would suspend the quorum until that
+    /// server starts.
     SingleVoter,
-    /// It is the last voter.
+    /// The member is the last voter and cannot be removed.
     LastVoter,
-    /// Its turn comes after another change.
+    /// Another membership change comes first.
     InLine,
-    /// The agents that were asked for numbers have not answered.
+    /// Too few voters' agents have reported the highest assigned ordinal.
     NumberUnknown {
-        /// Voters whose agents have answered.
+        /// Number of voters whose agents responded.
         answered: usize,
-        /// Answers that are needed.
+        /// Number of responses required.
         need: usize,
     },
-    /// The highest number is on too few disks for a removal.
+    /// Too few of the remaining voters have persisted the highest ordinal for a removal to be safe.
     NumberNotKept {
-        /// The number.
+        /// The highest assigned ordinal.
         number: u16,
-        /// Voters that stay and have it on disk.
+        /// Number of remaining voters that have persisted the ordinal.
         have: usize,
-        /// Voters that must have it.
+        /// Number of remaining voters that must persist the ordinal.
         need: usize,
-        /// Agents of voters that stay and lack it.
+        /// Agents of the remaining voters that have not persisted the ordinal.
         without: BTreeSet<NodeId>,
     },
-    /// The highest number there is was given.
+    /// All ordinals have been used.
     NumbersSpent,
 }
 
 impl Wait {
-    /// Name of the reason in answers, events and metrics.
+    /// Returns the reason code used in API responses, events and metrics.
     pub fn code(&self) -> &'static str {
         match self {
             Self::VoterToReplace { .. } => "voter_to_replace",
@@ -114,7 +116,7 @@ impl Wait {
         }
     }
 
-    /// Sentence that says what is the case.
+    /// Describes the problem.
     pub fn sentence(&self) -> String {
         match self {
             Self::VoterToReplace { voter, .. } => format!("voter {voter} is gone and not replaced yet"),
@@ -148,7 +150,7 @@ impl Wait {
         }
     }
 
-    /// This reason without the times that are left, which would make it news each second.
+    /// Returns this reason with its countdown cleared, so that it does not appear to change every second.
     pub fn without_times(mut self) -> Self {
         if let Self::NotUpYet { left, .. } = &mut self {
             *left = None;
@@ -159,7 +161,7 @@ impl Wait {
         self
     }
 
-    /// Sentence that says what to do about it.
+    /// Describes the fix.
     pub fn remedy(&self) -> String {
         match self {
             Self::VoterToReplace { voter, left: Some(left) } if left.is_zero() => format!(

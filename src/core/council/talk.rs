@@ -1,5 +1,7 @@
-//! Messages between agents about the members of their servers. Every struct is a map of numbered fields, of which unknown
-//! ones are skipped. The first byte tells such a message from one of the founding, which is a map.
+//! Wire format of the membership RPC between agents.
+//!
+//! Every struct is a CBOR map with numbered fields, and unknown fields are skipped. The first byte distinguishes these
+//! messages from bootstrap messages, which are maps at the top level.
 
 use minicbor::{Decode, Encode};
 
@@ -10,118 +12,118 @@ use crate::{
     node::NodeId,
 };
 
-/// One message; its sender has signed it.
+/// A membership RPC message. Its sender signs it.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(super) enum Talk {
-    /// Asks for an account.
+    /// Request for a status report.
     #[n(0)]
     Question(#[n(0)] Question),
-    /// Gives it.
+    /// Response with a status report.
     #[n(1)]
     Answer(#[n(0)] Answer),
-    /// Tells an agent the place of its server among the members.
+    /// Notification that tells an agent the membership status of its server.
     #[n(2)]
     Word(#[n(0)] Box<Admittance>),
-    /// Passes on an operator's wish.
+    /// An operator's membership change request, forwarded to the leader's agent.
     #[n(3)]
     Wish(#[n(0)] Wish),
-    /// Answers it.
+    /// Response to a membership change request.
     #[n(4)]
     Outcome(#[n(0)] Outcome),
 }
 
-/// A question for an account.
+/// A request for an agent's status report.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub(super) struct Question {
-    /// Its number, drawn by who asks.
+    /// Random request id, chosen by the sender.
     #[n(0)]
     pub(super) number: u64,
-    /// Nodes of which the answer says whether they are away.
+    /// Nodes whose liveness the response should report.
     #[n(1)]
     pub(super) about: Vec<About>,
 }
 
-/// A node in a list.
+/// A node id, wrapped so that it can be encoded as a CBOR list element.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(transparent)]
 pub(super) struct About(#[cbor(n(0), with = "cbor::node_id")] pub(super) NodeId);
 
-/// The answer to a question.
+/// The response to a status request.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub(super) struct Answer {
-    /// Number of the question.
+    /// Id of the request being answered.
     #[n(0)]
     pub(super) number: u64,
-    /// The account.
+    /// The responding agent's status report.
     #[n(1)]
     pub(super) account: Account,
 }
 
-/// The account of an agent of itself and its server, as of this moment.
+/// An agent's report on the current state of its server and its view of other nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Account {
-    /// State of the server beside it.
+    /// State of the agent's local server.
     #[n(0)]
     pub server: State,
-    /// Index that its server has applied, while that answers.
+    /// Last log index applied by the agent's server, or `None` if the server is not responding.
     #[n(1)]
     pub applied: Option<u64>,
-    /// The highest number of a member that it has on disk as given; `None` if it knows no cluster.
+    /// Highest assigned member ordinal that the agent has persisted, or `None` if it knows of no cluster.
     #[n(2)]
     pub number: Option<u16>,
-    /// Those nodes that were asked about and are not active in its view.
+    /// The requested nodes that are not active in the agent's gossip view.
     #[n(3)]
     pub(super) away: Vec<About>,
-    /// Ways to those nodes that were asked about and are active in its view.
+    /// Probe results for the requested nodes that are active in the agent's gossip view.
     #[n(4)]
     pub ways: Vec<Way>,
 }
 
-/// The way from one agent to another, by its last probe.
+/// Reachability of one agent from another, according to the last probe.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Way {
-    /// The other agent.
+    /// The probed agent.
     #[cbor(n(0), with = "cbor::node_id")]
     pub to: NodeId,
-    /// The way by which it answered; `None` if it did not.
+    /// The path over which the probed agent responded, or `None` if it did not.
     #[n(1)]
     pub by: Option<Reach>,
-    /// Smoothed round trip of datagrams, in microseconds.
+    /// Smoothed UDP round-trip time, in microseconds.
     #[n(2)]
     pub rtt_us: Option<u64>,
 }
 
 impl Account {
-    /// An account that says nothing of others.
+    /// Creates a status report with no information about other nodes.
     pub fn of(server: State, number: Option<u16>) -> Self {
         Self { server, number, ..Self::default() }
     }
 
-    /// True if this node is away in the view of who gives the account.
+    /// Returns true if the reporting agent sees `node` as inactive.
     pub fn has_away(&self, node: NodeId) -> bool {
         self.away.contains(&About(node))
     }
 }
 
-/// State of a server, as its agent can tell it.
+/// State of a server, as reported by its agent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum State {
-    /// Nobody can tell, or it is blank and nobody waits to start it.
+    /// The state is unknown, or the server has no data and no launcher is waiting to start it.
     #[n(0)]
     #[default]
     Unknown,
-    /// It is blank, and somebody waits to start it.
+    /// The server has no data, and a launcher is waiting to start it.
     #[n(1)]
     Waiting,
-    /// It has begun, or holds data.
+    /// The server has been started or has data.
     #[n(2)]
     Begun,
-    /// It had begun as a member that it still is, and is blank.
+    /// The server was started as a member and still is one, but has lost its data.
     #[n(3)]
     Lost,
 }
@@ -137,113 +139,114 @@ impl From<State> for Beside {
     }
 }
 
-/// A wish of an operator, said at another agent than the one beside the leader.
+/// An operator's membership change request, forwarded from the agent that received it to the leader's agent.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Wish {
-    /// Its number, drawn by who passes it on.
+    /// Random request id, chosen by the forwarding agent.
     #[n(0)]
     pub(super) number: u64,
-    /// The verb.
+    /// The requested operation.
     #[n(1)]
     pub verb: Verb,
-    /// The agent or member, by id or name.
+    /// Id or name of the agent or member to change.
     #[n(2)]
     pub node: String,
-    /// The ticket of the plan that is to be carried out; `None` asks for a plan.
+    /// Ticket of the plan to apply, or `None` to request a plan.
     #[n(3)]
     pub ticket: Option<u64>,
 }
 
-/// A verb of an operator's wish.
+/// The operation in a membership change request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Verb {
-    /// It is to vote.
+    /// Make the server a voter.
     #[n(0)]
     Add,
-    /// It is to be no member any more.
+    /// Remove the member from the cluster.
     #[n(1)]
     Remove,
-    /// Another is to have its place, or itself with an empty directory.
+    /// Replace the voter with another server, or with the same server on an empty data directory.
     #[n(2)]
     Replace,
 }
 
-/// The outcome of a wish in one look.
+/// The response to a membership change request, as sent to the requesting agent.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Outcome {
-    /// Number of the wish.
+    /// Id of the request being answered.
     #[n(0)]
     pub(super) number: u64,
-    /// The kind of it.
+    /// The kind of result.
     #[n(1)]
     pub verdict: Verdict,
-    /// A sentence: the plan, the step that was made, the reason to wait or to refuse.
+    /// Human-readable description of the plan, the applied step, or the reason for waiting or refusing.
     #[n(2)]
     pub text: String,
-    /// The ticket with which the plan is carried out.
+    /// Ticket to send back in order to apply the plan.
     #[n(3)]
     pub ticket: Option<u64>,
-    /// The agent whose server is to be added next, by its id, where the step has removed another for it.
+    /// Node id of the agent whose server must be added next, if this step removed a voter to make room for it.
     #[n(4)]
     pub newcomer: Option<String>,
 }
 
 impl Outcome {
-    /// The outcome of a wish that was said at the agent beside the leader itself, where any ticket serves.
+    /// Builds the response to a request submitted directly at the leader's agent. Tickets are not checked in that case,
+    /// so a plan gets a placeholder.
     pub fn here(Granted { verdict, text, newcomer }: Granted) -> Self {
         Self { number: 0, verdict, text, ticket: (verdict == Verdict::Plan).then_some(0), newcomer }
     }
 }
 
-/// The answer to a wish.
+/// Result of processing a membership change request, before the request id and ticket are attached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Granted {
-    /// The kind of it.
+    /// The kind of result.
     pub verdict: Verdict,
-    /// A sentence about that.
+    /// Human-readable description of the result.
     pub text: String,
-    /// The agent whose server is to be added next, by its id.
+    /// Node id of the agent whose server must be added next, if any.
     pub newcomer: Option<String>,
 }
 
 impl Granted {
-    /// An answer of this kind.
+    /// Returns a function that builds a result of the given kind from its description.
     pub fn of(verdict: Verdict) -> impl Fn(String) -> Self {
         move |text| Self { verdict, text, newcomer: None }
     }
 }
 
-/// The kind of an outcome.
+/// The kind of result that a membership change request produced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Verdict {
-    /// It is as it was asked for.
+    /// The cluster is already in the requested state.
     #[n(0)]
     Done,
-    /// This is the plan.
+    /// A plan is proposed, and nothing has been changed yet.
     #[n(1)]
     Plan,
-    /// The first step of the plan was made.
+    /// The first step of the plan was applied.
     #[n(2)]
     Made,
-    /// A step that was made before has yet to take effect.
+    /// An earlier step has not taken effect yet.
     #[n(3)]
     Waits,
-    /// It is refused.
+    /// The request is refused.
     #[n(4)]
     Refused,
 }
 
 impl Talk {
-    /// The message in these bytes; `None` if they are none.
+    /// Decodes a message. Returns `None` if the bytes are not a valid membership RPC message.
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
         minicbor::decode(bytes).ok()
     }
 
-    /// The message as bytes.
+    /// Encodes the message as CBOR.
     pub(super) fn write(&self) -> Vec<u8> {
         minicbor::to_vec(self).expect("writing to a vector cannot fail")
     }

@@ -1,30 +1,30 @@
-//! An instance of the small world: how many servers, what may happen to them, and which rule is left out.
+//! Parameters of a bounded model: the number of servers, the possible faults, and the rule to disable.
 
 use crate::admission::rule::{Rule, Rules};
 
-/// A mishap of a voter.
+/// A way in which a voter can fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// It is lost for ever.
+    /// The host is lost permanently.
     Lost,
-    /// It fails, or leaves, and may come back.
+    /// The host fails or leaves, and may recover.
     Down,
-    /// Its server crashes, and its agent lives.
+    /// The server crashes while its agent keeps running.
     ServerDown,
 }
 
-/// A promise of the caller's (`admission`, how to drive it).
+/// A guarantee that the caller must provide (see "How to drive it" in `admission`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Promise {
-    /// Sight of who is up is of the same step.
+    /// Liveness data is collected afresh for each change.
     FreshLook,
-    /// A voter that leaves stops only when it is off the list.
+    /// A leaving voter stops only after it has been removed.
     StopsRemoved,
-    /// Each agent beside a member looks, whether it is beside the leader or not.
+    /// Every member's agent observes the cluster, not only the leader's agent.
     AllLook,
 }
 
-/// The rule or promise that is left out.
+/// The rule or caller guarantee that a mutation test disables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LeftOut {
     Nothing,
@@ -32,13 +32,13 @@ pub(super) enum LeftOut {
     Promise(Promise),
 }
 
-/// The steps that are explored.
+/// Selects which membership changes the model check explores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Steps {
-    /// Every step that the rules allow. For a server with learners a removal may be one change with the promotion or two; if only
-    /// in `one`, it is one.
+    /// Every change that the rules allow. With learners, a removal and a promotion may be one atomic change or two
+    /// separate ones. If `one` is set, they are always atomic.
     All { one: bool },
-    /// The one step that is given out, for a server that can or cannot make both in one change.
+    /// Only the change that the rules choose. `can_swap` says whether the server can remove and promote atomically.
     First { can_swap: bool },
 }
 
@@ -51,27 +51,28 @@ pub(super) struct Instance {
     pub(super) leaves: u8,
     pub(super) has_learners: bool,
     pub(super) most: Option<u16>,
-    /// A removed one that is back counts as up in the baseline.
+    /// True if a removed voter that has recovered counts as up in the baseline, which allows another voter to crash.
     pub(super) heals: bool,
     pub(super) never_replaced: bool,
     pub(super) faults: &'static [Fault],
     pub(super) steps: Steps,
-    /// Learners are admitted, start and catch up one after the other, with room for one.
+    /// True for a fine-grained model, in which adding a learner, its start and its catching up are separate events, and
+    /// there is at most one learner.
     pub(super) is_fine: bool,
-    /// No learner is taken beside a voter that is down.
+    /// True if the server rejects new learners while a voter is down, as etcd does.
     pub(super) is_strict: bool,
     pub(super) left_out: LeftOut,
 }
 
-/// All that may happen to a voter.
+/// Every kind of voter failure.
 pub(super) const ALL: &[Fault] = &[Fault::Lost, Fault::Down, Fault::ServerDown];
-/// Mishaps without servers that crash while their agents live.
+/// Host failures only: a server never crashes while its agent keeps running.
 pub(super) const GONE: &[Fault] = &[Fault::Lost, Fault::Down];
-/// Losses alone.
+/// Permanent host losses only.
 pub(super) const LOST: &[Fault] = &[Fault::Lost];
 
 impl Instance {
-    /// An instance in which up to three voters crash, and one newcomer dies.
+    /// Returns an instance in which up to three voters crash and one joining server fails.
     pub(super) fn new(voters: usize, joiners: usize, has_learners: bool, most: Option<u16>) -> Self {
         Self {
             voters,
@@ -102,7 +103,7 @@ impl Instance {
         self.left_out != LeftOut::Promise(promise)
     }
 
-    /// Most voters, as the ends are judged by.
+    /// Returns the maximum number of voters, used to decide whether a final state is acceptable.
     pub(super) fn most_voters(&self) -> usize {
         match self.most {
             Some(most) => usize::from(most),

@@ -1,10 +1,15 @@
-//! The instances that are explored, and the rules that are missed where they are left out.
+//! Runs the membership model check on each instance, and verifies that disabling a rule makes it fail.
 //!
-//! The figures of `holds` and of most others are those of the model, state for state. Where a rule is left out, some differ: an old
-//! list in which no majority is up allows nothing here, and the model asks only whether one is up now (`Version`, `FreshLook`);
-//! a voter that was never up counts as not seen, and the model counts only those that have been (`LearnerFirst`); without
-//! `Blank` the removed one is admitted, and without `Seen` only the gone ones count, where the model has them vote by
-//! themselves, and the rule as it was written first; without `Spare` the joiner waits, and in the model it runs.
+//! The state counts passed to `holds`, and most others, equal those of the reference model from which the rules were
+//! derived. Some counts differ when a rule is disabled:
+//!
+//! - `Version`, `FreshLook`: here a stale member list without a quorum allows no change. The reference model checks
+//!   only the current quorum.
+//! - `LearnerFirst`: here a voter that never started counts as unreachable. The reference model counts only voters that
+//!   have run.
+//! - `Blank`: here the removed server is added again. In the reference model it votes without being added.
+//! - `Seen`: here only dead voters count as down. The reference model uses an earlier form of the rule.
+//! - `Spare`: here the joining server waits. In the reference model it runs.
 
 use super::{
     explore,
@@ -12,10 +17,11 @@ use super::{
 };
 use crate::admission::rule::Rule;
 
-/// States, of them lost, of them without an end, and the least number of voters that are up in a good end.
+/// Counts of all states, states without a quorum, and states that cannot reach an acceptable final state, followed by
+/// the minimum number of running voters in an acceptable final state.
 type Figures = (usize, usize, usize, usize);
 
-/// Etcd and ZooKeeper: two changes one after the other, and one.
+/// The production behaviour for etcd (remove, then promote) and for ZooKeeper (both in one atomic change).
 const GIVEN_OUT: [Steps; 2] = [Steps::First { can_swap: false }, Steps::First { can_swap: true }];
 
 fn figures(instance: &Instance) -> Figures {
@@ -24,8 +30,8 @@ fn figures(instance: &Instance) -> Figures {
     (explored.states, explored.lost, explored.endless, explored.least)
 }
 
-/// Explores every order of steps, which must give these figures, and then the steps that are given out, of which none may lose
-/// the quorum or miss an end.
+/// Explores every order of allowed changes and asserts the given counts. Then explores only the changes that the rules
+/// choose, and asserts that they keep the quorum and can always reach an acceptable final state.
 #[track_caller]
 fn holds(instance: Instance, states: usize, least: usize) {
     assert_eq!(figures(&instance), (states, 0, 0, least));
@@ -36,7 +42,8 @@ fn holds(instance: Instance, states: usize, least: usize) {
     }
 }
 
-/// Explores without a rule, or promise, which must give these numbers of states, lost ones and ones without an end.
+/// Asserts that the instance passes, and that it fails with a rule or caller guarantee disabled. `expected` counts all
+/// states, states without a quorum, and states that cannot reach an acceptable final state.
 #[track_caller]
 fn is_missed(left_out: LeftOut, instance: Instance, expected: (usize, usize, usize)) {
     let (_, lost, endless, _) = figures(&instance);
@@ -55,12 +62,13 @@ fn three(has_learners: bool, most: Option<u16>) -> Instance {
     Instance::new(3, 3, has_learners, most)
 }
 
-/// The instance in which most rules are missed.
+/// Returns the instance used for most mutation tests: three voters with learners, and up to two crashes.
 fn two_crashes() -> Instance {
     Instance { crashes: 2, ..three(true, None) }
 }
 
-/// An instance in which a removal and a promotion are one change, and who was removed and comes back counts as up.
+/// Returns a variant of `instance` in which removal and promotion are atomic, and a removed voter that recovers counts
+/// as up.
 fn in_one_change(instance: Instance) -> Instance {
     Instance { heals: true, steps: Steps::All { one: true }, ..instance }
 }
@@ -88,7 +96,8 @@ fn five_voters_with_learners_that_grow_never_lose_their_quorum() {
     holds(Instance::new(5, 3, true, None), 13360, 4);
 }
 
-/// Every host is replaced by another, without a person: as many voters are up in the end as in the beginning.
+/// Returns an instance in which every host is replaced without an operator. It must end with as many running voters as
+/// it began with.
 fn all_hosts(voters: usize, has_learners: bool, most: Option<u16>) -> Instance {
     let crashes = u8::try_from(voters).unwrap();
     let base = Instance::new(voters, voters, has_learners, most);
@@ -132,7 +141,8 @@ fn voters_leave_for_good_one_after_the_other_and_never_the_last() {
     holds(all_leave(5, true), 8523, 1);
 }
 
-/// The other model, `admit`: a crowd of joiners at once. Its rule for learners gives the same.
+/// Many servers join at once. This corresponds to the second reference model, `admit`, whose rule for learners gives
+/// the same result.
 #[test]
 fn a_crowd_of_joiners_never_outnumbers_the_voters() {
     let crowd =
@@ -143,7 +153,8 @@ fn a_crowd_of_joiners_never_outnumbers_the_voters() {
     assert_eq!((lost, endless), (0, 0));
 }
 
-/// With room for one learner, which is admitted, starts, catches up and may die meanwhile, as in etcd.
+/// Returns an etcd-like instance with at most one learner, which is added, starts and catches up in separate steps and
+/// may fail at any of them.
 fn one_learner_at_a_time() -> Instance {
     Instance { is_fine: true, joiners: 2, crashes: 2, ..three(true, None) }
 }
@@ -154,7 +165,7 @@ fn one_learner_at_a_time_never_costs_the_quorum() {
     holds(Instance { most: Some(3), ..one_learner_at_a_time() }, 1317, 2);
 }
 
-/// As etcd, which takes no learner beside a voter that is down.
+/// Models etcd, which rejects new learners while a voter is down.
 #[test]
 fn where_no_learner_is_taken_beside_the_dead_the_quorum_is_not_lost_by_their_removal() {
     holds(Instance { is_strict: true, ..three(true, None) }, 6245, 2);
@@ -197,7 +208,7 @@ fn each_promise_of_the_caller_is_missed() {
     is_missed(LeftOut::Promise(Promise::AllLook), without, (5063, 0, 216));
 }
 
-/// The quorums that the rules do cost, where no rule is left out.
+/// Known cases in which the quorum can be lost with every rule enabled.
 mod exceptions {
     use super::*;
 
@@ -208,7 +219,8 @@ mod exceptions {
         assert_eq!(explored.trace, trace);
     }
 
-    /// Hence `--voters` is the number of founders there unless it is given.
+    /// Growing an odd voter count is unsafe without learners, which is why `--voters` then defaults to the number of
+    /// founders.
     #[test]
     fn no_odd_list_grows_safely_without_learners() {
         costs(
@@ -218,8 +230,9 @@ mod exceptions {
         );
     }
 
-    /// That number alone does not keep an odd list from growing: after two of five have left for good it is three, and one that
-    /// joins is the fourth. The model has no such instance, and gives the same trace for it.
+    /// Limiting the voters to the number of founders does not always prevent unsafe growth. After two of five voters
+    /// leave permanently, three remain and a joining server becomes the fourth. The reference model has no such
+    /// instance, but gives the same trace when run on it.
     #[test]
     fn who_joins_after_others_have_left_for_good_makes_an_odd_list_grow_without_learners() {
         let left = Instance { crashes: 1, leaves: 2, faults: LOST, ..Instance::new(5, 1, false, None) };
@@ -232,7 +245,7 @@ mod exceptions {
         );
     }
 
-    /// A removed one that comes back would have borne the next failure.
+    /// Had the removed voter been kept, its recovery would have let the cluster survive the next failure.
     #[test]
     fn without_learners_three_bear_no_failure_between_a_removal_and_the_start() {
         costs(
@@ -243,8 +256,9 @@ mod exceptions {
         );
     }
 
-    /// Nor do they where no learner is taken beside the dead, as in etcd, from a removal to the newcomer's vote. A learner that runs
-    /// already, with `--voters 3`, makes that one round trip.
+    /// If the server rejects new learners while a voter is down, as etcd does, three voters tolerate no failure from
+    /// the removal until the replacement is promoted. With `--voters 3` and a learner already running, this window is
+    /// one round trip.
     #[test]
     fn where_no_learner_is_taken_beside_the_dead_three_bear_no_failure_between_a_removal_and_the_vote() {
         costs(
@@ -255,9 +269,8 @@ mod exceptions {
         );
     }
 
-    /// Three bear none either where there are learners and the server cannot make both changes at once, for as long as it takes from
-    /// one to the next.
-    /// To give the vote first would be worse: the next failure would cost the quorum although nobody came back.
+    /// If the server cannot remove and promote atomically, three voters tolerate no failure between the two changes.
+    /// Promoting first would be worse: the next failure would cost the quorum even if the dead voter never recovered.
     #[test]
     fn in_two_changes_three_bear_no_failure_between_a_removal_and_the_vote() {
         costs(

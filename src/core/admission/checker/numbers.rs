@@ -1,8 +1,8 @@
-//! The exhaustive check of numbers: three founders, two that join, one agent that is lost, in every order.
+//! Model check of ordinal assignment, with three founders, two joining servers and one agent failure, in every order.
 //!
-//! A state is the list, the number of each server, the highest number on each agent's disk, and who lives. Any agent of a voter
-//! that lives may be the one beside the leader, has asked any majority of the list and any others besides, and does what
-//! [`Numbers`] allows.
+//! A state consists of the member list, each server's ordinal, the highest ordinal persisted by each agent, and the set
+//! of live agents. Any live voter's agent may act as the leader's agent. It gets responses from any set of live voters'
+//! agents, and does whatever [`Numbers`] allows.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -15,18 +15,18 @@ use crate::admission::{
 const FOUNDERS: usize = 3;
 const SERVERS: usize = 5;
 
-/// The ways to go wrong that are tried.
+/// The variant of the rules to check: the correct one or a mutant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Way {
-    /// As the rules are.
+    /// The production rules.
     Ruled,
-    /// The admitting agent uses what it has on its own disk.
+    /// Mutant: the leader's agent uses only its own persisted ordinal, and queries no other agent.
     AsksNobody,
-    /// A removal does not wait.
+    /// Mutant: a removal does not wait for the highest ordinal to be persisted.
     NoWait,
-    /// The list before the last change may be used.
+    /// Mutant: a change may be based on the previous member list.
     OldList,
-    /// The list before the last change may be used, and the server refuses a number in use.
+    /// Mutant: a change may be based on the previous member list, but the server rejects an ordinal that is in use.
     OldListRefused,
 }
 
@@ -110,7 +110,7 @@ impl State {
         out
     }
 
-    /// Every set of agents that may have answered.
+    /// Returns every set of agents that could have responded, with their responses.
     fn answers(&self, here: &BTreeSet<usize>, way: Way) -> Vec<(BTreeSet<usize>, Numbers)> {
         let sets = (1_u32..1 << SERVERS).map(|bits| (0..SERVERS).filter(|at| bits >> at & 1 == 1).collect());
         let sets = sets.filter(|set: &BTreeSet<usize>| set.is_subset(here));
@@ -119,7 +119,7 @@ impl State {
         for set in sets.filter(|set| way != Way::AsksNobody || set.len() == 1) {
             let mut on_disk: BTreeMap<_, _> = set.iter().map(on_disk).collect();
             if way == Way::AsksNobody {
-                // As if all had answered what this one has on disk.
+                // Pretend that every agent responded with this agent's persisted ordinal.
                 let own = self.on_disk[*set.first().unwrap()];
                 on_disk = (0..SERVERS).map(|server| (id(server), own)).collect();
             }
@@ -158,7 +158,8 @@ impl State {
         out
     }
 
-    /// True if a majority of those that stay have the highest number that the remover knows, really on disk.
+    /// Returns true if a majority of the remaining voters has actually persisted the highest ordinal known to the
+    /// removing agent.
     fn is_told(&self, numbers: &Numbers, list: &List, removed: usize) -> bool {
         let highest = numbers.highest(list);
         let stay: Vec<_> = self.list.iter().filter(|server| **server != removed).collect();
@@ -167,7 +168,7 @@ impl State {
     }
 }
 
-/// The number of states, and the way to a number that was given twice.
+/// Returns the number of states explored, and a trace that assigns an ordinal twice if there is one.
 fn explore(way: Way) -> (usize, Option<String>) {
     let mut seen = BTreeMap::from([(State::first(), None)]);
     let mut queue = VecDeque::from([State::first()]);

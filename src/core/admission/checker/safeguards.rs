@@ -124,7 +124,8 @@ enum Host {
 /// Three original hosts and their three successors, and whether one has crashed.
 type Fleet = ([Host; 6], bool);
 
-/// The states one event after `fleet`. The operator asks to remove any original host whenever there are three voters.
+/// Returns the states one event after `fleet`. The operator asks to remove any original host whenever there are three
+/// voters.
 fn successors((hosts, crashed): Fleet, mutant: Mutant) -> Vec<Fleet> {
     let mut look = fixture::look(CHRONIK, 3, 3);
     look.settings.replace_failed = Some(LOOKS_APART);

@@ -1,96 +1,96 @@
-//! A state of the small world: servers, each in one of a few conditions, and what may still go wrong.
+//! State of the bounded membership model: each server's condition, and the remaining fault budget.
 
 use std::fmt;
 
-/// Condition of a server and of the agent beside it, in the order of the model's letters: of two removed ones the first gives up
-/// its place in the baseline.
+/// Combined condition of a server and its agent. The variant order follows the reference model, and decides which of
+/// two removed voters gives up its place in the baseline first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Is {
-    /// Not there yet.
+    /// The server does not exist yet.
     Absent,
-    /// A voter that is blank again: its disk was lost.
+    /// A voter that has lost its disk and has no data.
     Blank,
-    /// A learner that runs and has not caught up. Only in fine instances.
+    /// A running learner that has not caught up. Only in fine-grained instances.
     CatchingUp,
-    /// A learner that is dead. Only in fine instances.
+    /// A dead learner. Only in fine-grained instances.
     DeadLearner,
-    /// A voter that is gone: failed or left.
+    /// A voter whose host has failed or left, and may recover.
     Down,
-    /// A voter that is gone for `--replace-failed`.
+    /// A voter whose host has been down for at least `--replace-failed`, and may recover.
     DownLong,
-    /// A joiner that waits, blank.
+    /// An empty server that is waiting to join.
     Joiner,
     /// A learner that has caught up.
     Learner,
-    /// A learner that was admitted and is not up. Only in fine instances.
+    /// A learner that has been added but has not started. Only in fine-grained instances.
     NewLearner,
-    /// Admitted with a vote, not up yet.
+    /// A server that has been added as a voter but has not started.
     Pending,
-    /// Admitted with a vote, and dead.
+    /// A server that was added as a voter and died before starting.
     PendingDead,
-    /// Removed, and back.
+    /// A removed voter that has recovered.
     RemovedBack,
-    /// A voter whose server is down, and whose agent lives.
+    /// A voter whose server is down while its agent is alive.
     ServerDown,
-    /// A voter that is up after it was gone: an old look would have it gone.
+    /// A voter that has recovered, but that a stale observation would still show as dead.
     UpAgain,
     /// A voter that is up.
     Voter,
-    /// A voter that is up and was told `leave --for-good`.
+    /// A running voter whose agent was told to leave permanently (`leave --for-good`).
     Leaving,
-    /// A voter that is lost for ever.
+    /// A voter that is lost permanently.
     Lost,
-    /// A voter that is lost for ever, and gone for `--replace-failed`.
+    /// A permanently lost voter whose `--replace-failed` timeout has expired.
     LostLong,
-    /// Removed, and lost for ever.
+    /// A removed voter that is lost permanently.
     RemovedLost,
-    /// Removed, and down.
+    /// A removed voter that is down and may recover.
     Removed,
-    /// A removed one that votes.
+    /// A removed voter that was added again with its old data, which is a safety violation.
     RemovedVotes,
-    /// A voter that stops without having been removed.
+    /// A voter that is shutting down without having been removed.
     Stopping,
-    /// Gone for good, and not on the list.
+    /// A server that has stopped permanently and is not a member.
     Ended,
 }
 
 impl Is {
-    /// True if it is on the list with a vote, and up.
+    /// Returns true for a running voter.
     pub(super) fn is_up(self) -> bool {
         matches!(self, Self::Voter | Self::UpAgain | Self::Leaving | Self::Stopping)
     }
 
-    /// True if it is on the list with a vote that it had used, and not up.
+    /// Returns true for a voter that has run before and is now down.
     pub(super) fn is_down(self) -> bool {
         self.is_gone() || matches!(self, Self::ServerDown | Self::Blank)
     }
 
-    /// True if it is a voter that is gone.
+    /// Returns true for a voter whose server and agent are both down.
     pub(super) fn is_gone(self) -> bool {
         matches!(self, Self::Down | Self::DownLong | Self::Lost | Self::LostLong)
     }
 
-    /// True if it was admitted with a vote and is not up.
+    /// Returns true for a voter that has been added but has never started.
     pub(super) fn is_pending(self) -> bool {
         matches!(self, Self::Pending | Self::PendingDead)
     }
 
-    /// True if it is on the list with a vote.
+    /// Returns true for any voting member, running or not.
     pub(super) fn is_voter(self) -> bool {
         self.is_up() || self.is_down() || self.is_pending()
     }
 
-    /// True if it is on the list without a vote.
+    /// Returns true for any non-voting member, running or not.
     pub(super) fn is_learner(self) -> bool {
         matches!(self, Self::Learner | Self::NewLearner | Self::CatchingUp | Self::DeadLearner)
     }
 
-    /// True if it was removed after it had voted, and has not ended.
+    /// Returns true for a former voter that was removed after it had run, other than by leaving permanently.
     pub(super) fn is_removed(self) -> bool {
         matches!(self, Self::Removed | Self::RemovedBack | Self::RemovedLost)
     }
 
-    /// The condition of a member after its removal.
+    /// Returns the condition of a member after its removal.
     pub(super) fn removed(self) -> Self {
         match self {
             Self::Down | Self::DownLong => Self::Removed,
@@ -103,27 +103,27 @@ impl Is {
     }
 }
 
-/// A server in a state.
+/// One server in a model state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Server {
     pub(super) is: Is,
-    /// In the baseline: the list as it was when all were up.
+    /// True if the server is in the baseline: the voter set as of the last time that all voters were up.
     pub(super) in_baseline: bool,
-    /// Subject of the last change of the list.
+    /// True if the latest membership change affected this server.
     pub(super) is_last: bool,
 }
 
-/// A state: equal servers are one, so that states are sorted.
+/// A model state. Servers are kept sorted, so that symmetric states compare equal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct State {
     pub(super) servers: Vec<Server>,
-    /// Voters that may still crash.
+    /// Number of voter crashes still allowed.
     pub(super) crashes: u8,
-    /// Newcomers that may still die.
+    /// Number of failures of joining servers still allowed.
     pub(super) joiner_crashes: u8,
-    /// Voters that may still be told to leave.
+    /// Number of voters that may still be told to leave permanently.
     pub(super) leaves: u8,
-    /// The agent that admitted the pending one is beside the leader no more.
+    /// True if the agent that added the not yet started voter is no longer the leader's agent.
     pub(super) admitter_is_gone: bool,
 }
 
@@ -132,11 +132,11 @@ impl State {
         self.servers.iter().map(|server| server.is).collect()
     }
 
-    /// Takes in changes of conditions, and keeps the books: the baseline, the last change, the order.
+    /// Applies new server conditions, then updates the baseline, the marker of the latest change and the sort order.
     pub(super) fn changed(mut self, changes: &[(usize, Is)], last: Option<usize>) -> Self {
         let servers = &mut self.servers;
         for (at, is) in changes {
-            // Up with a vote: it takes a removed one's place in the baseline.
+            // A new running voter takes a removed voter's place in the baseline.
             let was_new = servers[*at].is.is_learner() || servers[*at].is == Is::Pending;
             let removed = servers.iter().position(|server| server.is.is_removed() && server.in_baseline);
             if let Some(removed) = removed.filter(|_| was_new && *is == Is::Voter) {

@@ -1,4 +1,4 @@
-//! The typed input of the rules, from the conditions of the small world's servers.
+//! Translates model states into input for the production membership change rules.
 
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,10 @@ use crate::admission::{
     times::{LOOKS_APART, Times},
 };
 
-/// `--replace-failed` of the small world: as short as the time to come up, so that few looks tell of both.
+/// The model's `--replace-failed`. It equals the start timeout for added servers, so a few observations expire both.
 const REPLACE_FAILED: Duration = LOOKS_APART.saturating_mul(2);
 
-/// The look that shows these conditions.
+/// Builds the observation that corresponds to these server conditions.
 pub(super) fn look(conditions: &[Is], instance: &Instance, kind: Kind, version: u64) -> Look {
     let mut look = Look {
         list: List { kind, version: Some(version), members: std::collections::BTreeMap::new() },
@@ -40,7 +40,7 @@ pub(super) fn look(conditions: &[Is], instance: &Instance, kind: Kind, version: 
     look
 }
 
-/// The agent beside a server in this condition.
+/// Returns the agent of a server in the given condition, or `None` if the server does not exist yet.
 fn agent_beside(server: usize, is: Is) -> Option<Agent> {
     let beside = match is {
         Is::Absent => return None,
@@ -76,8 +76,8 @@ fn agent_beside(server: usize, is: Is) -> Option<Agent> {
     Some(Agent { life, is_leaving, ..agent(server, beside) })
 }
 
-/// The memory of an agent that has looked for long enough for whatever takes its time, and the time of its last look. One that
-/// is `fresh` has looked once.
+/// Returns the timers of an agent that has observed the cluster long enough for the timeouts to expire, and the time of
+/// its last observation. If `fresh`, the agent has made only one observation.
 pub(super) fn times(
     conditions: &[Is],
     instance: &Instance,

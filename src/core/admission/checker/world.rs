@@ -1,4 +1,5 @@
-//! The steps of the small world: what happens to servers, and what the agents do by the rules that ship.
+//! Transitions of the bounded membership model: server faults and events, and the changes chosen by the production
+//! rules.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -14,10 +15,10 @@ use crate::admission::{
     majority::majority,
 };
 
-/// Version of the list in every state; the list before has the one below.
+/// Configuration version in every model state. The previous member list has this version minus one.
 const VERSION: u64 = 7;
 
-/// A step of the world: the state after it, its name, and true if it comes by the rules and time alone.
+/// A model transition: the resulting state, a name for traces, and whether the rules and timeouts alone cause it.
 pub(super) struct Next {
     pub(super) state: State,
     pub(super) name: String,
@@ -26,7 +27,8 @@ pub(super) struct Next {
 
 pub(super) struct World<'a> {
     instance: &'a Instance,
-    /// Steps of the agents by what they look at: conditions, version, and an agent that has looked only once.
+    /// Cache of allowed changes, keyed by server conditions, configuration version, and whether the agent has made only
+    /// one observation.
     judged: BTreeMap<(Vec<Is>, u64, bool), Vec<Step>>,
     start: Instant,
 }
@@ -51,7 +53,7 @@ impl<'a> World<'a> {
         }
     }
 
-    /// True if the quorum is lost, or a removed one votes.
+    /// Returns true if safety is violated: the quorum is lost, or a removed voter votes with its old data.
     pub(super) fn is_lost(&self, state: &State) -> bool {
         let conditions = state.conditions();
         let voters = conditions.iter().filter(|is| is.is_voter()).count();
@@ -59,11 +61,11 @@ impl<'a> World<'a> {
         up < majority(voters) || conditions.contains(&Is::RemovedVotes)
     }
 
-    /// Every step from a state; from one that is lost there is no way back.
+    /// Returns every transition from `state`. States that violate safety are terminal, and are not passed here.
     pub(super) fn steps(&mut self, state: &State) -> Vec<Next> {
         let mut out = Vec::new();
         for (at, server) in state.servers.iter().enumerate() {
-            // Equal servers are one.
+            // Symmetry reduction: expand only the first of several identical servers.
             if !state.servers[..at].contains(server) {
                 self.faults(state, at, &mut out);
                 self.events(state, at, &mut out);
@@ -73,7 +75,8 @@ impl<'a> World<'a> {
         out
     }
 
-    /// A voter crashes. One of the baseline does so only while a majority of the baseline stays.
+    /// Adds the transitions in which a voter crashes. A baseline voter crashes only if a majority of the baseline stays
+    /// up.
     fn faults(&self, state: &State, at: usize, out: &mut Vec<Next>) {
         let heals = self.instance.heals;
         let is_down = |server: &&Server| {
@@ -150,7 +153,8 @@ impl<'a> World<'a> {
         }
     }
 
-    /// Steps of the agent beside the leader, and of the one beside a deposed leader, whose list is the one before.
+    /// Adds the changes made by the leader's agent, and by a deposed leader's agent that still has the previous member
+    /// list.
     fn agents(&mut self, state: &State, out: &mut Vec<Next>) {
         let conditions = state.conditions();
         let mut views = vec![(conditions.clone(), VERSION, "")];
@@ -175,7 +179,7 @@ impl<'a> World<'a> {
         let is_fresh = state.admitter_is_gone && !self.instance.keeps(Promise::AllLook);
         for (view, version, tag) in views {
             for step in self.judge(&view, version, is_fresh) {
-                // The server refuses a change whose condition does not hold.
+                // The server rejects a change whose version precondition fails.
                 if step.on_version.is_none_or(|version| version == VERSION) {
                     out.extend(self.made(state, &conditions, &step.change, tag));
                 }
@@ -183,7 +187,7 @@ impl<'a> World<'a> {
         }
     }
 
-    /// The steps that the rules allow by this view.
+    /// Returns the changes that the rules allow for this view of the cluster, using the cache.
     fn judge(&mut self, view: &[Is], version: u64, is_fresh: bool) -> Vec<Step> {
         let key = (view.to_vec(), version, is_fresh);
         if let Some(steps) = self.judged.get(&key) {
@@ -215,7 +219,8 @@ impl<'a> World<'a> {
         steps
     }
 
-    /// The state after a change that the server makes; none if its members are not as the change would have them.
+    /// Returns the transition in which the server applies `change`, or `None` if the affected members are not in a
+    /// state that allows it.
     fn made(&self, state: &State, is: &[Is], change: &Change, tag: &str) -> Option<Next> {
         let node = |of| (0..is.len()).find(|server| id(*server) == of);
         let server = |of| (0..is.len()).find(|server| member(*server) == of);
@@ -256,7 +261,7 @@ fn world(state: State, at: usize, is: Is, name: &str) -> Next {
     Next { state: state.changed(&[(at, is)], None), name: name.to_owned(), by_itself: false }
 }
 
-/// The condition after an admission; one that holds data votes with it.
+/// Returns a server's condition after it is added. A removed server that still has data then votes with that data.
 fn admitted(is: Is, blank: Is) -> Option<Is> {
     match is {
         Is::Joiner => Some(blank),
@@ -265,7 +270,7 @@ fn admitted(is: Is, blank: Is) -> Option<Is> {
     }
 }
 
-/// The condition after a vote was given.
+/// Returns a learner's condition after its promotion.
 fn promoted(is: Is) -> Option<Is> {
     match is {
         Is::Learner => Some(Is::Voter),
@@ -275,7 +280,7 @@ fn promoted(is: Is) -> Option<Is> {
     }
 }
 
-/// The condition after a removal from the list.
+/// Returns a member's condition after its removal, or `None` if it is not a member.
 fn gone(is: Is) -> Option<Is> {
     (is.is_voter() || is.is_learner()).then(|| is.removed())
 }
