@@ -1,14 +1,17 @@
-//! The exhaustive check of the agreement: every interleaving of a small instance, run with the shipped machine.
+//! Model check of the bootstrap Paxos protocol: runs the production code through every interleaving of a bounded
+//! instance.
 //!
-//! The network delivers anything that was ever sent, at any time, any number of times, or never; servers crash and
-//! restart with nothing but their record. The outcome of one input at one server is computed once, by [`Agreement`],
-//! and remembered; the search then works on small numbers.
+//! The network may deliver any sent message at any time, any number of times, or never. Servers crash and restart with
+//! only their persistent state. [`Agreement`] computes the result of each input in each server state once. Results are
+//! cached, so the search itself works on small integers.
 //!
-//! Three things are left out because they add no behaviour: a promise is counted at the moment the proposer uses it
-//! (its state before is not observable), a `Nack` is never delivered (all it does is end a ballot, as a crash does,
-//! and `a_nack_ends_a_ballot_or_does_nothing` in `agreement` tests that), and the owners of ballots are tried only up
-//! to renaming (AAB and BBA are the same up to the order of ids, on which nothing but the order of ballots depends;
-//! rounds are given, so that any order of ballots is tried).
+//! Three reductions shrink the state space without losing behaviour:
+//!
+//! - A promise is counted only when the proposer uses it, because the proposer's earlier state is not observable.
+//! - A `Nack` is never delivered. It can only end a ballot, as a crash does; `a_nack_ends_a_ballot_or_does_nothing` in
+//!   `tests::ballots` checks this.
+//! - Ballots are assigned to proposers only up to renaming, so AAB also covers BBA. Node ids affect only the order of
+//!   ballots, and rounds are assigned explicitly so that every order is tried.
 #![expect(
     clippy::disallowed_types,
     reason = "no order shows: the search visits states in the order of its queue"
@@ -49,13 +52,13 @@ use super::{
 };
 use crate::node::NodeId;
 
-/// The outcome of an exploration.
+/// Result of exploring one model instance.
 struct Explored {
     states: usize,
     violation: Option<String>,
 }
 
-/// Numbers for things, in the order they turn up.
+/// An interning table that numbers values in order of first appearance.
 struct Numbers<T> {
     things: Vec<T>,
     numbers: HashMap<T, u16>,
@@ -91,7 +94,7 @@ struct Explorer<'a> {
 type Proposals = Rc<Vec<Rc<Step>>>;
 type OwnSteps = Rc<Vec<(Action, Rc<Step>)>>;
 
-/// The messages to one server, whenever they are sent.
+/// Bit sets of all known messages addressed to one server, whether or not they have been sent in the current state.
 #[derive(Default)]
 struct Inbox {
     promises: Bits,
@@ -99,7 +102,7 @@ struct Inbox {
     others: Bits,
 }
 
-/// Explores `instance` until every state was seen or an invariant is broken.
+/// Explores `instance` until every state has been visited or an invariant is violated.
 fn explore(instance: &Instance) -> Explored {
     let mut explorer = Explorer {
         instance,
@@ -147,7 +150,7 @@ impl Explorer<'_> {
         Explored { states: seen.len(), violation: None }
     }
 
-    /// Everything that `server` can do now.
+    /// Returns every transition that `server` can make in `world`.
     fn steps(&mut self, world: &World, server: usize) -> Vec<(Action, Rc<Step>)> {
         let state = world.servers[server];
         let mut steps = self.own_steps(state, server).to_vec();
@@ -172,7 +175,7 @@ impl Explorer<'_> {
         steps
     }
 
-    /// The number of a message.
+    /// Interns a message, adds it to the recipient's inbox, and returns its number.
     fn post(&mut self, from: usize, to: usize, body: Body) -> u16 {
         let known = self.messages.things.len();
         let number = self.messages.number(Envelope { from, to, body });
@@ -197,7 +200,7 @@ impl Explorer<'_> {
         number
     }
 
-    /// Runs the shipped machine of `server` in `state`.
+    /// Runs `action` on the production Paxos state machine of `server` in `state`.
     fn run<R>(
         &self,
         state: u16,
@@ -224,7 +227,7 @@ impl Explorer<'_> {
         (agreement, result)
     }
 
-    /// Crashes and new ballots: what needs no message.
+    /// Returns the transitions that need no incoming message, such as crashing or starting a ballot.
     fn own_steps(&mut self, state: u16, server: usize) -> OwnSteps {
         if let Some(steps) = self.own.get(&state) {
             return Rc::clone(steps);
@@ -272,7 +275,7 @@ impl Explorer<'_> {
         steps
     }
 
-    /// Hands `message` to `server`.
+    /// Delivers `message` to `server`, and returns the resulting transition.
     fn deliver(&mut self, state: u16, server: usize, message: u16) -> Rc<Step> {
         if let Some(step) = self.delivered.get(&(state, message)) {
             return Rc::clone(step);
@@ -315,7 +318,8 @@ impl Explorer<'_> {
         body
     }
 
-    /// Every founding that a ballot of `server` can fix with some of the promises that were sent.
+    /// Returns a transition for every initial configuration that `server` can propose from some subset of the promises
+    /// sent to it.
     fn propose(&mut self, state: u16, server: usize, promises: Vec<u16>) -> Proposals {
         if !self.states.things[usize::from(state)].campaign().is_some_and(Campaign::is_preparing) {
             return Rc::default();
@@ -341,7 +345,7 @@ impl Explorer<'_> {
         steps
     }
 
-    /// The blank promises that a mutant adds to the real ones.
+    /// Returns the sets of servers whose promises a mutant forges. A forged promise reports no accepted value.
     fn forgeries(&self) -> Vec<Vec<usize>> {
         let everyone = 0..self.instance.servers;
         match self.instance.mutant {
@@ -424,8 +428,8 @@ impl Explorer<'_> {
         }
     }
 
-    /// The `Accept`s of a ballot whose founding is fixed. If nothing is left to do but to count the accepts, which
-    /// [`Votes::check`] does for every server, the ballot is dropped at once, as by a crash.
+    /// Sends the `Accept` messages of a ballot whose value is fixed. If the proposer has nothing left to do but count
+    /// acceptances, the ballot is dropped as in a crash, because [`Votes::check`] does the counting.
     fn second_phase(&mut self, server: usize, mut agreement: Agreement) -> Step {
         let campaign = agreement.campaign().cloned().unwrap();
         let accept = campaign.accept(&self.instance.terms).unwrap();
@@ -467,7 +471,7 @@ fn is_accepting(campaign: &Campaign) -> bool {
     !campaign.is_relaxed() && !campaign.is_preparing()
 }
 
-/// Records never go back.
+/// Asserts that persistent state is monotonic: no promise, acceptance or learnt configuration is ever lost.
 fn check_record(before: &FoundingRecord, after: &FoundingRecord) {
     assert_eq!(before.node_id(), after.node_id());
     assert!(before.promised <= after.promised, "a promise was taken back");
@@ -478,7 +482,7 @@ fn check_record(before: &FoundingRecord, after: &FoundingRecord) {
     assert!(before.knowledge.foundings.keys().all(knows), "a founding was forgotten");
 }
 
-/// Every way to choose `count` of `from`.
+/// Returns every subset of `from` with `count` elements.
 fn choices(from: &[NodeId], count: usize) -> Vec<Vec<NodeId>> {
     (0..1_u32 << from.len())
         .filter(|subset| subset.count_ones() as usize == count)

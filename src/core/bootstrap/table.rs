@@ -1,11 +1,12 @@
-//! The exhaustive check of the table of what a founder's server is told: every interleaving of three founders of one cluster, each
-//! step of which the shipped machine takes.
+//! Model check of the decision table for founders: runs the production state machine through every interleaving of
+//! three founders of one cluster.
 //!
-//! A founder's state is small ([`founder::Founder`]): its notes, whether it knows that the group exists, its look, its process and
-//! its disk. For each step it is translated into a whole [`Bootstrap`](super::Bootstrap) with a real record, real notes and a
-//! real look; the input is given to that by the calls that the shell uses, and what it holds afterwards is translated back
-//! ([`agent`], the only translation). So the search sees all that the machine does, and none of its clocks: a wait ends, and a hold
-//! ends, at any moment. [`conformance`] holds the translation against machines that live on.
+//! A founder's model state ([`founder::Founder`]) is small: its start history, whether it knows that the cluster is
+//! established, the progress of its check that all founders are empty, its server process and its disk. For each step,
+//! [`agent`] expands that state into a complete [`Bootstrap`](super::Bootstrap), applies the input through the same
+//! calls that the agent uses, and translates the result back. No other module translates. The search therefore covers
+//! all of the machine's behaviour except its timers: a wait or a hold may end at any moment. [`conformance`] checks the
+//! translation against a long-lived machine.
 //!
 //! Kinds of servers:
 //!
@@ -20,8 +21,8 @@
 //! | `K` | like `k`, but may vote before it reports its data; unsafe |
 //! | `U` | never reports itself; unsafe |
 //!
-//! A server with a driver is `E` or `p`. An instance may also have readers: people and monitors that request the decision
-//! anonymously at any time.
+//! A server with a driver is `E` or `p`. An instance may also have readers: people and monitors that request the
+//! decision anonymously at any time.
 
 mod agent;
 mod conformance;

@@ -1,4 +1,5 @@
-//! One machine, step by step: each row of the decision, each reason to wait, and the order of disk and network.
+//! Unit tests of one bootstrap state machine: each decision, each reason to wait, and the order of disk writes and
+//! messages.
 
 mod ballots;
 mod clusters;
@@ -26,7 +27,7 @@ use crate::{node::Role, signing::Signed};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Server 0, its disk and its clock.
+/// The state machine under test (server 0), with its simulated disk and clock.
 struct Host {
     machine: Bootstrap,
     disk: FoundingRecord,
@@ -51,13 +52,13 @@ fn sighting(server: usize) -> Sighting {
     }
 }
 
-/// Sightings of servers 1 to `others`.
+/// Returns a gossip view in which servers 1 to `others` are alive.
 fn sightings(others: usize) -> Sightings {
     let nodes = (1..=others).map(|server| (id(server), sighting(server))).collect();
     Sightings { nodes, counted: counted(others + 1), seeds: 2, ..Sightings::default() }
 }
 
-/// Sightings of servers 1 to `others`, which all name the founders as `terms` do.
+/// Returns a gossip view of servers 1 to `others`, which all advertise the same `--founders` list as `terms`.
 fn sightings_of(others: usize, terms: &Terms) -> Sightings {
     let mut sightings = sightings(others);
     sightings.nodes.values_mut().for_each(|node| node.named = terms.named_digest());
@@ -69,13 +70,13 @@ fn founding(founders: impl IntoIterator<Item = usize>, round: u64) -> Founding {
     Founding::new(&name(), ballot, founders.into_iter().map(founder).collect(), None)
 }
 
-/// Word of a founding.
+/// Returns a message that announces a certified initial configuration.
 fn founded(founding: &Founding) -> Body {
     let foundings = [(founding.id(), proven(founding))].into();
     Body::Known(Box::new(Knowledge { foundings, ..Knowledge::default() }))
 }
 
-/// Word of a founding of three that these servers have accepted.
+/// Returns a message that announces a three-founder configuration, certified by the given servers.
 fn founded_by(founding: &Founding, servers: [usize; 3]) -> Body {
     let terms = Terms::Count(3.try_into().unwrap());
     let accepted = servers.map(|server| acceptance(server, founding.ballot(), &terms, founding));
@@ -83,33 +84,33 @@ fn founded_by(founding: &Founding, servers: [usize; 3]) -> Body {
     Body::Known(Box::new(Knowledge { foundings, ..Knowledge::default() }))
 }
 
-/// Word of a reporter about its server.
+/// Returns a message with `reporter`'s signed report of its server's cluster.
 fn reported(reporter: usize, number: u64, group: GroupReport) -> Body {
     told(reporter, Report { number, group: Some(group), ..Report::default() })
 }
 
-/// A report, as it travels.
+/// Returns a message that carries `report`, signed by `reporter`.
 fn told(reporter: usize, report: Report) -> Body {
     let reports = [(id(reporter), signed(reporter, report))].into();
     Body::Known(Box::new(Knowledge { reports, ..Knowledge::default() }))
 }
 
-/// The speaker of a word, who gives no name.
+/// Returns an anonymous author for an operator directive.
 fn nobody() -> Speaker {
     Speaker::default()
 }
 
-/// The ends of the ids of these servers.
+/// Returns signed statements in which these servers retire their node ids.
 fn retired_ids<const N: usize>(servers: [usize; N]) -> BTreeMap<NodeId, Signed<Retirement>> {
     servers.map(|server| (id(server), signed(server, Retirement { id: id(server), by: nobody() }))).into()
 }
 
-/// The acceptance of a founding by a server, on terms of three.
+/// Returns a server's `Accepted` message for a configuration, with `--bootstrap-expect 3`.
 fn accepted(server: usize, ballot: Ballot, founding: &Founding) -> Body {
     Body::Accepted(acceptance(server, ballot, &Terms::Count(3.try_into().unwrap()), founding).into())
 }
 
-/// A list of these servers.
+/// Returns a cluster report that lists these servers as voters at configuration index `index`.
 fn group(cluster_id: ClusterId, index: u64, voters: impl IntoIterator<Item = usize>) -> GroupReport {
     let voter = |server: usize| Voter { ordinal: None, ..Voter::founder(1, &founder(server)) };
     let index = ListIndex { is_given: true, value: index };
@@ -159,7 +160,7 @@ impl Host {
         Self { machine, disk, now }
     }
 
-    /// A host that was told of a founding.
+    /// Creates a host that has already learnt the given initial configuration.
     fn knowing(config: Config, founding: &Founding) -> Self {
         let mut host = Self::new(config);
         host.hear(1, founded(founding));
@@ -180,7 +181,7 @@ impl Host {
         let message = Message { cluster_name: name(), body };
         self.machine.handle_message(id(from), &message, self.now);
         let said = self.drain();
-        // A node that tells what it knows is asked, and answers.
+        // Announced state is trusted only after it is requested from the sender, so answer that request.
         let is_ask = |(to, body): &(NodeId, Body)| {
             if *to == id(from)
                 && let Body::Ask(number) = body
@@ -199,7 +200,7 @@ impl Host {
         }
     }
 
-    /// Lets a peer answer the rollback guard with no news.
+    /// Satisfies the rollback guard with an empty response from one peer.
     fn pass_guard(&mut self) {
         let number = self.machine.pace.number_question(id(1));
         self.hear(1, Body::Answer(Box::new(Answer { number, knowledge: Knowledge::default() })));
@@ -210,7 +211,7 @@ impl Host {
         self.drain()
     }
 
-    /// Lets time pass, with every timeout served.
+    /// Advances the clock, firing every timeout that falls due, and returns the messages sent.
     fn wait(&mut self, time: Duration) -> Vec<(NodeId, Body)> {
         let end = self.now + time;
         let mut said = Vec::new();
@@ -242,7 +243,7 @@ impl Host {
     }
 }
 
-/// The ballot of the first `Prepare` that was sent.
+/// Returns the ballot of the first `Prepare` among the sent messages.
 fn prepared(said: &[(NodeId, Body)]) -> Ballot {
     let ballot = said.iter().find_map(|(_, body)| {
         let Body::Prepare(prepare) = body else { return None };
@@ -264,7 +265,7 @@ fn accepts(said: &[(NodeId, Body)]) -> Vec<(NodeId, Founding)> {
     said.iter().filter_map(accept).collect()
 }
 
-/// All that a host knows, as it tells it.
+/// Returns a message that announces the host's entire replicated state.
 fn known(host: &Host) -> Body {
     Body::Known(Box::new(host.disk.knowledge.clone()))
 }

@@ -1,4 +1,4 @@
-//! One server's part in the agreement, input by input.
+//! Unit tests of one server's Paxos state machine.
 
 use super::*;
 use crate::bootstrap::{
@@ -7,7 +7,7 @@ use crate::bootstrap::{
     message::{Accept, Prepare, Promise},
 };
 
-/// Has server 0 act, which counts the first `servers`.
+/// Runs `act` as server 0, which counts the first `servers` servers as participants.
 fn act<R>(
     agreement: &mut Agreement,
     servers: usize,
@@ -55,12 +55,12 @@ fn a_ballot_ends_once_its_proposer_counts_too_many() {
     assert!(agreement.campaign().is_none() && agreement.refused().is_some());
 }
 
-/// The promise of a server that has accepted nothing.
+/// Returns the promise of a server that has not accepted any value.
 fn promise(server: usize, ballot: Ballot) -> Body {
     Body::Promise(Box::new(Promise { ballot, accepted: None, founder: founder(server), zone: None }))
 }
 
-/// Server 0 under the name of the cluster, with a ballot that counts `servers`.
+/// Returns server 0 after it has started a ballot that counts `servers` participants, and that ballot.
 fn begun(servers: usize) -> (Agreement, Ballot) {
     let mut agreement = Agreement::new(FoundingRecord::blank(key(0)).under(&name(), Words::Everywhere));
     let ballot = act(&mut agreement, servers, |agreement, part| agreement.begin(0, part)).unwrap();
@@ -123,7 +123,8 @@ fn each_word_of_a_node_has_the_next_number_of_its_own_and_has_seen_all_before_it
     assert_eq!(own, [(1, 1), (2, 2)]);
 }
 
-/// Its record was put back from a copy, or the last one was never written.
+/// Peers can hold a newer report than the node itself if its state was restored from a backup or its last write was
+/// lost.
 #[test]
 fn a_node_goes_on_from_what_others_remember_of_it_and_keeps_what_it_has_accepted() {
     let [accepted, refused]: [ClusterId; 2] = [[1; 16].into(), [2; 16].into()];

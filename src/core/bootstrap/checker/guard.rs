@@ -1,12 +1,15 @@
-//! The exhaustive check of who is counted: four servers of which at most three may take part, run with the shipped agreement.
+//! Model check of the limit on participating servers. It runs the production Paxos code with four servers, of which at
+//! most three may take part.
 //!
-//! `a`, `b` and `c` have `--bootstrap-expect 2`, and `j` is restarted without `--join-only` at some moment, or is `a` after a reset: whoever heard of it before
-//! does not count it. Each hears of each other at any moment, which matters only when it acts, so that it hears then. `a` and `c` run a
-//! ballot each. A question is asked at any time and any number of times; its answer comes, or is lost.
+//! Servers `a`, `b` and `c` have `--bootstrap-expect 2`. At some point `j` appears: either it restarts without
+//! `--join-only`, or it is `a` after a reset. Until then no server counts it. A server may learn of others at any time,
+//! which matters only when it acts, so the model lets it learn then. `a` and `c` each run one ballot. A request may be
+//! sent at any time and any number of times, and its response may be lost.
 //!
-//! Two foundings that share no server are possible as long as no two that complete one of them know of a fourth together: that is the
-//! assumption which the documentation names. Broken is the rule where they do: the servers that accepted a founding, each by
-//! what it counted then, and its proposer, by what it counted when it concluded it, know of more than three.
+//! Two disjoint initial configurations are possible if the servers that complete each one do not jointly know of a
+//! fourth server. This is the documented assumption. The invariant is violated if there are two, although one
+//! configuration's acceptors (when they accepted) and its proposer (when it concluded) jointly counted more than three
+//! servers.
 #![expect(
     clippy::disallowed_types,
     reason = "no order shows: the search visits states in the order of its queue"
@@ -33,25 +36,25 @@ use crate::node::NodeId;
 
 const SERVERS: usize = 4;
 const MOST: usize = 3;
-/// The server that only joins at first.
+/// Index of the server that is initially join-only.
 const JOINER: usize = 3;
-/// The servers that run a ballot.
+/// Indices of the servers that run a ballot.
 const PROPOSERS: [usize; 2] = [0, 2];
 
-/// A rule that is left out.
+/// A deliberately introduced bug that the model check must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
-    /// Ballots do not carry the set that their proposer counts.
+    /// Ballots do not carry the set of servers that their proposer counts.
     WithoutSet,
-    /// A server answers a proposer that does not know all that it counts itself.
+    /// An acceptor votes even though it counts servers that the proposer does not know about.
     AnswersUnknowing,
-    /// A proposer weighs what it counted when it began.
+    /// A proposer uses only the servers that it counted at the start of its ballot.
     CountsOnce,
-    /// A server that was reset counts under its new id alone.
+    /// A server that was reset counts only under its new id, not also under its old one.
     ResetLeavesCount,
 }
 
-/// Some of the servers, a bit each.
+/// A bit set of the four servers.
 type Some4 = u8;
 
 type Seen = HashSet<World, BuildHasherDefault<FastHasher>>;
@@ -60,7 +63,8 @@ type Seen = HashSet<World, BuildHasherDefault<FastHasher>>;
 struct World {
     servers: [u16; SERVERS],
     has_joined: bool,
-    /// Of each ballot: the servers that those who accepted it counted, and its founders once it is concluded.
+    /// For each ballot: `known` is the set of servers that its acceptors and proposer counted, and `founded` its
+    /// founders once it has concluded.
     known: [Some4; 2],
     founded: [Some4; 2],
 }
@@ -68,15 +72,15 @@ struct World {
 struct Guard {
     rounds: [u64; 2],
     mutant: Option<Mutant>,
-    /// True if the joiner is `a` with a new id, after a reset: then `a` is no more.
+    /// True if the joining server is `a` with a new id after a reset, in which case the old `a` stops when it appears.
     is_reset: bool,
     states: Numbers<Agreement>,
-    /// The outcomes of a step of one server, and of an exchange between two.
+    /// Caches of the results of a proposer's local steps and of request-response exchanges.
     steps: HashMap<(u16, usize, Some4, Deed), Vec<Outcome>>,
     exchanges: HashMap<Exchange, Exchanged>,
 }
 
-/// A step of a proposer.
+/// A local step of a proposer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Deed {
     Begin(u64),
@@ -91,10 +95,11 @@ struct Outcome {
     concludes: Option<Some4>,
 }
 
-/// The states of a proposer and of another server, who they are, what each counts, and whether the joiner votes.
+/// Cache key for an exchange: the states and indices of the proposer and acceptor, the servers that each counts, and
+/// whether the joining server may vote.
 type Exchange = ([u16; 2], [usize; 2], [Some4; 2], bool);
 
-/// A question and its answer: the state of the proposer with and without it, and that of the other one.
+/// Result of one request: the proposer's state if the response arrives and if it is lost, and the acceptor's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Exchanged {
     proposer: [u16; 2],
@@ -121,11 +126,11 @@ fn ballot_of(proposer: usize) -> usize {
     PROPOSERS.iter().position(|other| *other == proposer).unwrap()
 }
 
-/// The outcome of a search.
+/// Result of one model check.
 #[derive(Debug)]
 struct Found {
     states: usize,
-    /// States with two foundings that share no server.
+    /// Number of states with two disjoint initial configurations.
     doubles: usize,
     broken: Option<World>,
 }
@@ -194,7 +199,8 @@ impl Guard {
         next
     }
 
-    /// A question to `other`; its answer comes, or is lost.
+    /// Adds the transitions in which the proposer sends a request to another server, and the response arrives or is
+    /// lost.
     fn ask(&mut self, world: &World, pair: [usize; 2], counts: Some4, next: &mut Vec<World>) {
         let [by, other] = pair;
         for theirs in hearings(world, other) {
@@ -216,7 +222,7 @@ impl Guard {
         }
     }
 
-    /// The shipped agreement of a server that counts these.
+    /// Runs `act` on the production Paxos state machine of a server that counts the servers in `counts`.
     fn run<R>(
         &self,
         state: u16,
@@ -269,7 +275,7 @@ impl Guard {
         let mut question = campaign.question(&terms());
         let mut carried = campaign.prepare(&terms()).counted;
         if self.mutant == Some(Mutant::WithoutSet) {
-            // The one that is asked goes by its own count.
+            // The acceptor then relies only on its own count.
             carried = counted(counts[1]);
         }
         if let Body::Prepare(prepare) = &mut question {
@@ -285,7 +291,7 @@ impl Guard {
             agreement.receive(id(by), &question, part)
         });
         let accepts = matches!(answer, Some(Body::Accepted(_)));
-        // An answer that tells of a founding ends a ballot, which a lost answer does as well.
+        // A response that announces a chosen configuration only ends the ballot, so treat it as lost.
         let answer = answer.filter(|answer| !matches!(answer, Body::Known(_)));
         let mine = self.own_counts(&campaign, counts[0]);
         let (told, ()) = self.run(states[0], by, mine, has_joined, |agreement, part| {
@@ -299,7 +305,7 @@ impl Guard {
         Some(exchanged)
     }
 
-    /// The servers that a proposer weighs in its ballot.
+    /// Returns the servers that a proposer counts against the limit during its ballot.
     fn own_counts(&self, campaign: &Campaign, counts: Some4) -> Counted {
         if self.mutant == Some(Mutant::CountsOnce) {
             campaign.prepare(&terms()).counted
@@ -364,7 +370,8 @@ impl Guard {
     }
 }
 
-/// The sets that a server may count by now. Some may be smaller than what it counted before: that it forgets nothing is not needed.
+/// Returns every set of servers that `server` may count in this state. A set may be smaller than an earlier one,
+/// because safety does not depend on remembering servers.
 fn hearings(world: &World, server: usize) -> impl Iterator<Item = Some4> {
     let all: Some4 = if world.has_joined { 15 } else { 15 & !(1 << JOINER) };
     let me = 1 << server;
@@ -375,7 +382,8 @@ fn mask(founding: &Founding) -> Some4 {
     (0..SERVERS).filter(|server| founding.founder(id(*server)).is_some()).map(|server| 1 << server).sum()
 }
 
-/// The rounds of the two ballots. Without a reset `a` and `c` are alike, and one order is both.
+/// Returns the assignments of rounds to the two ballots. Without a reset, `a` and `c` are symmetric and one order
+/// suffices.
 fn orders(is_reset: bool) -> Vec<[u64; 2]> {
     if is_reset { vec![[1, 2], [2, 1]] } else { vec![[1, 2]] }
 }

@@ -1,4 +1,4 @@
-//! The instances that are explored, and the broken rules that must be noticed.
+//! Runs the Paxos model check on each instance, and verifies that each mutant is detected.
 
 use std::time::Instant;
 
@@ -8,20 +8,20 @@ use super::{
 };
 use crate::bootstrap::{fixture::id, terms::Terms};
 
-/// The ways in which two ballots, and three, can belong to servers, up to renaming.
+/// The possible assignments of two ballots (`TWO`) and three ballots (`THREE`) to proposers, up to renaming.
 const TWO: [&[usize]; 2] = [&[0, 0], &[0, 1]];
 const THREE: [&[usize]; 5] = [&[0, 0, 0], &[0, 0, 1], &[0, 1, 0], &[0, 1, 1], &[0, 1, 2]];
 
-/// The rules of an exploration.
+/// The protocol variant to explore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rules {
-    /// Only all founders complete a ballot.
+    /// A ballot completes only if all the proposed founders accept.
     Strict,
     /// Any quorum may complete a ballot.
     Relaxed,
-    /// As relaxed, and chosen foundings are learnt.
+    /// Like `Relaxed`, and servers also learn the chosen configuration.
     Learning,
-    /// As relaxed, and servers lose votes and are told so.
+    /// Like `Relaxed`, and a server may also lose its votes, detect this, and stop voting.
     Forgetting,
 }
 
@@ -29,7 +29,7 @@ fn count(n: u16) -> Terms {
     Terms::Count(n.try_into().unwrap())
 }
 
-/// Explores an instance for every assignment of ballots, and fails with the trace if an invariant is broken.
+/// Explores an instance for every assignment of ballots, and panics with a trace if an invariant is violated.
 fn holds(servers: usize, terms: &Terms, ballots: &[&'static [usize]], rules: Rules) {
     let mut states = 0;
     #[expect(clippy::disallowed_methods, reason = "the figure that is printed; nothing depends on it")]
@@ -46,7 +46,7 @@ fn holds(servers: usize, terms: &Terms, ballots: &[&'static [usize]], rules: Rul
     println!("{servers} servers, {terms:?}, {rules:?}: {states} states, {seconds:.1} s");
 }
 
-/// Explores an instance with a broken rule, and fails if no invariant notices.
+/// Explores an instance that is expected to be unsafe, and panics if no invariant is violated.
 fn caught(servers: usize, terms: &Terms, ballots: &[&'static [usize]], rules: Rules, mutant: Option<Mutant>) {
     let found = ballots.iter().find_map(|owners| {
         let terms = terms.clone();
@@ -69,7 +69,7 @@ fn three_servers_expecting_two_agree_and_learn_in_two_ballots() {
     holds(3, &count(2), &TWO, Rules::Learning);
 }
 
-/// The mutant without this rule is [`Mutant::WipedDisk`].
+/// A server that has lost its votes must stop voting. [`Mutant::WipedDisk`] shows what happens otherwise.
 #[test]
 #[ignore = "5.8 million states: a minute or two with --release"]
 fn servers_that_lose_votes_and_vote_no_more_agree_in_three_ballots() {

@@ -1,4 +1,5 @@
-//! Model checks for records that are migrated from `record 1`: their votes, and what their servers are told.
+//! Model checks for state migrated from the `record 1` format, covering both its Paxos votes and the decision for its
+//! server.
 
 use std::collections::BTreeSet;
 
@@ -48,15 +49,16 @@ fn stored(Cluster { id, founding, voters, config_index, established }: Cluster) 
     json!({"id": id, "founding": founding, "voters": voters, "config_index": config_index, "established": established})
 }
 
-/// The record of `server` after the migration of a `record 1` with this id and these fields.
+/// Returns the persistent state of `server` after migrating a `record 1` with this id and these fields.
 fn migrated(server: usize, former_id: NodeId, mut fields: Value) -> FoundingRecord {
     fields["node_id"] = json!(former_id);
     let record: LegacyRecord = serde_json::from_value(json!({"epoch": 1, "founding": fields})).unwrap();
     record.migrate(key(server), &name(), Role::Server, &founder(server).endpoints).founding
 }
 
-/// Servers 0 and 1 accepted an initial configuration before the upgrade, and server 0 may have decided on it. The three servers
-/// migrate in any order, and server 2, which has no vote, runs a ballot. Competing ballots are covered by the main model.
+/// Model of migrated Paxos votes. Servers 0 and 1 accepted an initial configuration before the upgrade, and server 0
+/// may have decided on it. The three servers migrate in any order, and server 2, which has not voted, runs a ballot.
+/// Competing ballots are covered by the main model.
 struct Votes {
     terms: Terms,
     is_decided: bool,
@@ -88,7 +90,7 @@ impl Votes {
         situation
     }
 
-    /// The states after one step of `server`.
+    /// Returns the states reachable by one step of `server`.
     fn steps(&self, servers: &Servers, server: usize) -> Vec<Servers> {
         let with = |agreement: Agreement, has_begun: bool| {
             let mut next = servers.clone();
@@ -167,7 +169,7 @@ fn named_terms() -> Terms {
 enum Stage {
     /// A founder that has decided, and whose server was never started.
     Decided,
-    /// A founder whose server was started by `exec`. Nobody has reported the cluster.
+    /// A founder whose server was started by `exec`, in a cluster not yet reported as established.
     Launched,
     /// A voter of an established cluster that is not a founder.
     Joined,

@@ -1,4 +1,4 @@
-//! The model that is explored: an instance, its states, and the messages between its servers.
+//! Types for the Paxos model check: instance parameters, global states, messages and mutants.
 #![expect(clippy::disallowed_types, reason = "no order shows")]
 
 use std::{
@@ -8,51 +8,54 @@ use std::{
 
 use crate::bootstrap::{message::Body, terms::Terms};
 
-/// A small cluster to be explored whole.
+/// Parameters of a bounded cluster whose states are explored exhaustively.
 pub(super) struct Instance {
     pub(super) servers: usize,
     pub(super) terms: Terms,
-    /// The proposers of the ballots of round 1, 2, …
+    /// The proposer of each ballot, in order of rounds starting at 1.
     pub(super) owners: &'static [usize],
-    /// True if any quorum may complete a ballot, at any moment; if not, only all founders may.
+    /// True if any quorum may complete a ballot at any time. Otherwise (strict mode) all the proposed founders must
+    /// accept.
     pub(super) relaxed: bool,
-    /// True if chosen foundings are learnt and spread; the others then stop voting.
+    /// True if servers learn and announce the chosen configuration, after which the recipients stop voting.
     pub(super) learning: bool,
-    /// True if a server may lose votes that it gave, because its record went back or because a copy of it gave them, and is told so.
+    /// True if a server may lose its votes, through a rollback or a copy of its state, and then detect this and stop
+    /// voting.
     pub(super) forgets: bool,
     pub(super) mutant: Option<Mutant>,
 }
 
-/// A rule that is broken on purpose.
+/// A deliberately introduced bug that the model check must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mutant {
-    /// An answer leaves, then the server crashes, and its record was not written.
+    /// A server sends a response, then crashes before its state is persisted.
     ReplyBeforeFsync,
-    /// A ballot is announced, then the server crashes, and its record was not written.
+    /// A proposer sends `Prepare`, then crashes before its state is persisted.
     PrepareBeforeFsync,
-    /// N − 1 promises and accepts suffice.
+    /// The quorum is one too small: N − 1 promises and acceptances suffice.
     SmallQuorum,
-    /// Server 1 promises without telling what it accepted.
+    /// The first server's promise omits the value that it has accepted.
     OmitAccepted,
-    /// The proposer ignores what others accepted.
+    /// The proposer ignores previously accepted values and proposes its own.
     OwnValue,
-    /// A server accepts in a ballot below its promise.
+    /// An acceptor accepts a ballot lower than the one it has promised.
     AcceptBelowPromise,
-    /// A server loses its record, keeps its id, and goes on voting: an older record was put back, or a copy of it voted.
+    /// A server loses its votes but keeps its id and continues voting, as after an undetected rollback or copy of its
+    /// state.
     WipedDisk,
-    /// Strict, but a founding is taken over without the promises of its founders.
+    /// In strict mode, a proposer adopts a previously accepted configuration without promises from its founders.
     TakeOverWithoutFounders,
-    /// Strict, but founders are picked from outside the counted promises.
+    /// In strict mode, a proposer picks founders that have not promised.
     FoundersFromOutside,
 }
 
-/// Room for the messages of the largest instance.
+/// Number of 64-bit words in a message bit set, enough for the largest instance.
 pub(super) const WORDS: usize = 12;
 
-/// A set of messages, a bit each.
+/// A bit set of messages, indexed by message number.
 pub(super) type Bits = [u64; WORDS];
 
-/// Multiply and rotate: the default hasher is most of the time of an unoptimised run.
+/// A rotate-and-multiply hasher. The default hasher would dominate the run time of an unoptimised build.
 #[derive(Clone, Default)]
 pub(super) struct FastHasher(u64);
 
@@ -72,9 +75,9 @@ impl Hasher for FastHasher {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct World {
-    /// The state of each server, by number.
+    /// Each server's state, as an index into the table of interned states.
     pub(super) servers: [u16; 6],
-    /// The messages that were ever sent, a bit each.
+    /// Bit set of all messages sent so far.
     pub(super) sent: Bits,
 }
 
@@ -92,7 +95,7 @@ impl World {
         self.sent[usize::from(message) / 64] & (1 << (message % 64)) != 0
     }
 
-    /// The messages among `messages` that were sent.
+    /// Returns the numbers of the messages in `messages` that have been sent.
     pub(super) fn sent_of(&self, messages: &Bits) -> Vec<u16> {
         let mut numbers = Vec::new();
         for (word, (sent, messages)) in self.sent.iter().zip(messages).enumerate() {
@@ -117,7 +120,7 @@ impl World {
 
 pub(super) type Seen = HashMap<World, u32, BuildHasherDefault<FastHasher>>;
 
-/// One step of a server: its state after, and the messages it sends.
+/// One server's transition: its new state and the messages that it sends.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Step {
     pub(super) state: u16,
@@ -144,9 +147,9 @@ pub(super) enum Action {
     Mutate,
 }
 
-/// The step by which a state was reached first.
+/// The transition that first reached a state, kept for building traces.
 pub(super) struct Way {
-    /// Number of the state before.
+    /// Index of the predecessor state.
     pub(super) before: u32,
     pub(super) server: u8,
     pub(super) action: Action,

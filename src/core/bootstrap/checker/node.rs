@@ -1,4 +1,5 @@
-//! A complete bootstrap machine with its disk, and a breadth-first search over its inputs.
+//! Shared model check harness: a complete bootstrap state machine with its disk, and a breadth-first search over its
+//! inputs.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -37,7 +38,8 @@ impl Node {
         }
     }
 
-    /// Delivers a peer's encoded answer to a request of this process or, unless `is_fresh`, of an earlier one.
+    /// Delivers a peer's encoded response to a request from this process or, if `is_fresh` is false, from before a
+    /// restart.
     pub(super) fn receive(&mut self, peer: usize, knowledge: &Knowledge, is_fresh: bool) {
         let number = self.machine.pace.number_question(id(peer)) ^ u64::from(!is_fresh);
         let body = Body::Answer(Box::new(Answer { number, knowledge: knowledge.clone() }));
@@ -47,14 +49,14 @@ impl Node {
     }
 }
 
-/// The replicated state of a cluster that these servers have just agreed to create.
+/// Returns the replicated state of a cluster that these servers have just agreed to create.
 pub(super) fn agreed(founders: impl Iterator<Item = usize>) -> Knowledge {
     let founding =
         Founding::new(&name(), Ballot { round: 1, node: id(1) }, founders.map(founder).collect(), None);
     Knowledge { foundings: [(founding.id(), proven(&founding))].into(), ..Knowledge::default() }
 }
 
-/// A live peer that advertises this digest of its state.
+/// Returns the gossip entry of a live peer that advertises this digest of its replicated state.
 pub(super) fn live(peer: usize, knowledge: Option<u64>) -> Sighting {
     Sighting {
         founder: founder(peer),

@@ -1,8 +1,9 @@
-//! Lists of voters without a version, in every order: three servers report the list that they have, again and again; two come to
-//! have a new one; each hears each other at any moment. The reports are made and weighed by the shipped machine.
+//! Model check of how unversioned voter lists are ordered, using the production code.
 //!
-//! Once a server reports the new list above every report of the old one, it counts wherever it is known, whatever is
-//! repeated. A report that is numbered anew each time puts the old list above it again, by nothing but its repetition.
+//! Three servers repeatedly report their voter list, two of them switch to a new list, and any server may sync from any
+//! other at any time. Once the new list has been reported with a higher index than every report of the old one, it must
+//! win on every node that has that report. The mutant assigns a new index to every report, so merely repeating the old
+//! list makes it win again.
 
 #![expect(
     clippy::disallowed_types,
@@ -27,16 +28,16 @@ use crate::bootstrap::{
     record::FoundingRecord,
 };
 
-/// Most reports of one server, so that the search ends where each is numbered anew.
+/// Maximum number of reports per server. It keeps the state space finite when the mutant renumbers every report.
 const REPORTS: u64 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct World {
-    /// Knowledge of each, by number.
+    /// Each server's replicated state, as an index into the table of interned states.
     known: [u16; 3],
-    /// True for a server that has the new list.
+    /// For each server, true if it has the new voter list.
     is_new: [bool; 3],
-    /// The number of the report of the new list that was made above all of the old one.
+    /// The reporter and number of the first report of the new list that outranked every report of the old list.
     settled: Option<(usize, u64)>,
 }
 
@@ -68,12 +69,13 @@ fn report(known: &Knowledge, server: usize, is_new: bool, numbers_anew: bool) ->
     machine.agreement.knowledge().clone()
 }
 
-/// The number of voters of the list that counts.
+/// Returns the number of voters in the list that is in effect.
 fn voters(known: &Knowledge) -> usize {
     standing(known).cluster(founding().id(), &|_| true).unwrap().voters.len()
 }
 
-/// True if all others have reported, and none of them with the old list as late as this server with the new one.
+/// Returns true if all other servers have reported, and every report of the old list has a lower index than this
+/// server's report.
 fn is_above(known: &Knowledge, server: usize) -> bool {
     let group = |of: usize| known.reports.get(&id(of)).and_then(|own| own.group.as_ref());
     (0..3).filter(|other| *other != server).all(|other| {
@@ -87,14 +89,14 @@ fn own(known: &Knowledge, of: usize) -> u64 {
     known.reports.get(&id(of)).map_or(0, |own| own.number)
 }
 
-/// True if the old list counts where the report of the new one is known that was made above it.
+/// Returns true if the old list is in effect on a node that already has the report which superseded it.
 fn is_broken(world: &World, known: &[Knowledge]) -> bool {
     let Some((reporter, number)) = world.settled else { return false };
     let known = world.known.map(|number| &known[usize::from(number)]);
     known.into_iter().any(|known| own(known, reporter) >= number && voters(known) == 3)
 }
 
-/// The number of states, and one in which the old list counts again.
+/// Returns the number of states explored, and a state in which the old list is back in effect if there is one.
 fn search(numbers_anew: bool) -> (usize, Option<World>) {
     let foundings = [(founding().id(), proven(&founding()))].into();
     let mut numbers = Numbers::new();

@@ -6,7 +6,7 @@ use crate::bootstrap::{
     fixture::{config, counted, id, key},
 };
 
-/// Servers 0 to 2 are the founders.
+/// Index of the server outside the initial configuration. Servers 0 to 2 are the founders.
 const OUTSIDER: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,8 +1,9 @@
-//! The exhaustive check of operators' foundings: every order in which two of them are said, heard of, accepted and acted on by three
-//! agents with their servers, run with the shipped rules.
+//! Model check of operator overrides (`bootstrap override`), using the production code. It explores every order in
+//! which three agents issue, receive, accept and act on two overrides.
 //!
-//! An agent hears all that another one knows, at any time or never. Its server asks at any time; told to initialise, it starts at any
-//! time after, even if its agent has heard of something else since.
+//! An agent may receive another's replicated state at any time, or never. Its server may request the decision at any
+//! time. A server that was told to bootstrap may start at any later time, even if its agent's decision has changed
+//! since.
 #![expect(
     clippy::disallowed_types,
     reason = "no order shows: the search visits states in the order of its queue"
@@ -31,23 +32,23 @@ use crate::node::NodeId;
 
 const AGENTS: usize = 3;
 
-/// Override number so and so, said at this agent, with these founders.
+/// The two overrides, each as the agent at which it is issued and the founders that it names.
 const SAID: [(usize, &[usize]); 2] = [(0, &[0, 1, 2]), (2, &[1, 2])];
 
-/// A rule that is broken on purpose.
+/// A deliberately introduced bug that the model check must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
-    /// An override that some of its founders have accepted takes effect.
+    /// An override takes effect when only some of its founders have accepted it.
     SomeFounders,
-    /// A founder accepts whatever it hears of, and looks neither into its server nor at what it knows.
+    /// A founder accepts every override without checking its server's state or the clusters that it knows.
     AcceptsAll,
 }
 
-/// An agent with its server.
+/// Model state of one agent and its local server.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Host {
     record: FoundingRecord,
-    /// The cluster that the server was told to initialise and has not asked since.
+    /// The cluster that the server's latest request told it to initialise, if it has not started yet.
     told: Option<ClusterId>,
     /// The cluster that the server has initialised.
     started: Option<ClusterId>,
@@ -78,7 +79,7 @@ impl Host {
         Outcome::decide(&self.record, &situation, &[]).decision
     }
 
-    /// Takes in what has become of the record, and answers the operators' foundings in it.
+    /// Accepts or refuses the overrides known to `agreement`, and stores the resulting persistent state.
     fn weigh(mut self, mut agreement: Agreement, mutant: Option<Mutant>) -> Self {
         match mutant {
             Some(Mutant::AcceptsAll) => {
@@ -117,7 +118,7 @@ impl Search {
     }
 
     fn decision(&mut self, agent: usize, number: u16) -> Decision {
-        // The number stands for one agent alone: the id is in the record.
+        // The state number alone is a sufficient cache key, because the state includes the node id.
         if let Some(known) = self.decisions.get(&number) {
             return known.clone();
         }
@@ -229,8 +230,8 @@ impl Search {
     }
 }
 
-/// Explores all orders, from a founding that these agents know and no server was told of; returns the number of states, and the
-/// trace to a state that breaks an invariant.
+/// Explores every order of events. Initially, the agents in `knows` know of an agreed configuration that no server has
+/// been told about. Returns the number of states, and a trace if an invariant is violated.
 fn explore(knows: &[usize], mutant: Option<Mutant>) -> (usize, Option<String>) {
     let mut search = Search { hosts: Numbers::new(), decisions: HashMap::new(), mutant };
     let ballot = crate::bootstrap::Ballot { round: 1, node: id(0) };

@@ -67,7 +67,7 @@ fn server(progress: u64) -> ServerReport {
 }
 
 impl Model {
-    /// `remembered` gives, for each peer, the number of reports that it received after the snapshot.
+    /// Builds the model. `remembered` gives, for each peer, the number of reports that it received after the snapshot.
     fn new(taken: Snapshot, remembered: &[usize], are_live: bool, mutant: Option<Mutant>) -> Self {
         let knowledge = agreed(0..=remembered.len());
         let mut node = Node::start(config(0), FoundingRecord { knowledge, ..FoundingRecord::blank(key(0)) });

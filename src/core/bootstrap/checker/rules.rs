@@ -1,4 +1,5 @@
-//! Rules around the agreement, each with the run that goes wrong without it, made of the shipped parts.
+//! Counterexamples for the safety rules that surround Paxos. Each test uses the production code to show what breaks
+//! without one rule.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ use crate::bootstrap::{
 };
 use crate::node::ClusterName;
 
-/// Servers that expect two founders.
+/// The Paxos state machines of servers with `--bootstrap-expect 2`.
 struct Servers(Vec<Agreement>);
 
 impl Servers {
@@ -39,7 +40,8 @@ impl Servers {
         act(&mut self.0[server], &part)
     }
 
-    /// Hands a question to a server, and its answer back.
+    /// Delivers proposer `by`'s current request to `other`, and the response back. Returns true if `other` promised or
+    /// accepted.
     fn ask(&mut self, by: usize, other: usize) -> bool {
         let Some(question) = self.0[by].campaign().map(|campaign| campaign.question(&terms())) else {
             return false;
@@ -50,7 +52,8 @@ impl Servers {
         !matches!(answer, Body::Nack(_) | Body::Known(_))
     }
 
-    /// A ballot of `by` that `other` promises; returns the founding that it fixes, which `by` accepts.
+    /// Starts a ballot at `by` and gets a promise from `other`. Returns the configuration that `by` then proposes and
+    /// accepts itself.
     fn propose(&mut self, by: usize, other: usize, round: u64) -> Option<Founding> {
         self.act(by, |agreement, part| agreement.begin(round - 1, part))?;
         if !self.ask(by, other) {
@@ -80,14 +83,16 @@ fn blank(servers: usize) -> Servers {
     Servers::new((0..servers).map(|server| FoundingRecord::blank(key(server))))
 }
 
-/// True if the acceptances of these servers make the shipped proposer conclude, when all have signed them in one ballot.
+/// Returns true if the production proposer would consider `founding` chosen, had all these servers accepted it in one
+/// ballot.
 fn is_chosen(founding: &Founding, ballot: Ballot, by: BTreeSet<usize>) -> bool {
     let sign = |server| (id(server), acceptance(server, ballot, &terms(), founding));
     let by = by.into_iter().map(sign).collect();
     Campaign::accepting(ballot, true, founding.clone(), by).chosen(&terms()).is_some()
 }
 
-/// As many acceptances of one founding as make a quorum, but from two ballots: a later ballot chooses another founding all the same.
+/// A quorum of acceptances spread over two ballots does not choose a configuration: a later ballot can still choose a
+/// different one.
 #[test]
 fn acceptances_over_mixed_ballots_are_caught() {
     let mut servers = blank(3);
@@ -117,7 +122,7 @@ fn acceptances_over_mixed_ballots_are_caught() {
     let in_one = |founding: &Founding| given.iter().any(|(ballot, ..)| of(founding, Some(*ballot)));
     assert!(of(first, None) && of(second, None), "over mixed ballots both are chosen");
     assert!(!in_one(first) && in_one(second), "in one ballot only one is");
-    // As they were signed, they prove nothing.
+    // Acceptances signed for different ballots do not form a valid certificate.
     for founding in [first, second] {
         let meant = given.iter().filter(|(_, what, _)| what == founding);
         let signed = meant.map(|(ballot, what, by)| acceptance(*by, *ballot, &terms(), what));
@@ -127,8 +132,8 @@ fn acceptances_over_mixed_ballots_are_caught() {
     assert!(concluded && servers.0[0].knowledge().foundings.contains_key(&second.id()));
 }
 
-/// The votes of one name are as they were after votes under another. In one record they would go: the second name's vote takes the
-/// place of the first's, and the next ballot of the first name does not hear of it.
+/// Paxos votes are stored per cluster name. With shared storage, a vote under a second name would overwrite the first
+/// name's vote, and the next ballot under the first name would miss it.
 #[test]
 fn one_vote_record_for_two_names_is_caught() {
     let other: ClusterName = "other".parse().unwrap();
@@ -148,7 +153,7 @@ fn one_vote_record_for_two_names_is_caught() {
         away.accepted = Some(Accepted { ballot, terms: terms(), founding });
         let mut back = if has_one_record { away } else { away.under(&name(), Words::Everywhere) };
         if has_one_record {
-            // A founding of another name is none under this one.
+            // A configuration accepted under another cluster name is invalid under this one.
             back.accepted = None;
         } else {
             assert_eq!((&back.promised, &back.accepted), (&before.promised, &before.accepted));
@@ -160,8 +165,8 @@ fn one_vote_record_for_two_names_is_caught() {
     }
 }
 
-/// Servers that were told to join know the founding for ever. Those that forgot it would count each other, all blank, and found
-/// again while its founders are down.
+/// Joining servers must persist the chosen configuration. If they forgot it, these empty servers could form a quorum
+/// and bootstrap a second cluster while the founders are down.
 #[test]
 fn a_joiner_that_forgets_a_proven_founding_is_caught() {
     let founding =
@@ -170,7 +175,7 @@ fn a_joiner_that_forgets_a_proven_founding_is_caught() {
         let records = (0..4).map(|server| {
             let mut record = FoundingRecord::blank(key(server));
             record.knowledge.foundings.insert(founding.id(), proven(&founding));
-            // The disk is all that a restart leaves.
+            // Simulate a restart, which keeps only what is on disk.
             let json = serde_json::to_string(&record).unwrap();
             let mut record: FoundingRecord = serde_json::from_str(&json).unwrap();
             if forgets && server > 1 {

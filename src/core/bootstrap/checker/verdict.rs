@@ -1,4 +1,4 @@
-//! The invariants, and the trace to a state that breaks one.
+//! Checks the Paxos safety invariants, and formats the trace to a state that violates one.
 #![expect(clippy::disallowed_types, reason = "no order shows")]
 
 use std::{
@@ -15,30 +15,30 @@ use crate::bootstrap::{
     message::Body,
 };
 
-/// The messages that are votes, taken apart.
+/// An index of the Paxos phase 2 messages (`Accept` and `Accepted`), used to determine which configurations are chosen.
 #[derive(Default)]
 pub(super) struct Votes {
-    /// The messages that are votes.
+    /// Bit set of the phase 2 messages.
     bits: Bits,
     by_message: BTreeMap<u16, Vote>,
     ballots: Vec<Ballot>,
     foundings: Vec<Founding>,
     ids: BTreeMap<ClusterId, usize>,
-    /// True if these servers (a bit each) are enough, in which ballot, for which founding.
+    /// Cache of whether a configuration is chosen, keyed by ballot, configuration and the bit set of acceptors.
     enough: HashMap<(usize, usize, u8), bool>,
 }
 
 #[derive(Clone, Copy)]
 enum Vote {
-    /// In this ballot others are asked to accept this founding.
+    /// A ballot and the configuration that it proposes.
     Fixed(usize, usize),
-    /// In this ballot this server accepted. What it accepted is not looked at, though it signs that: a ballot has one founding,
-    /// and if a mutant runs a ballot twice, its accepts count for both.
+    /// A ballot and a server that accepted it. The signed value is ignored, because a ballot has only one. If a mutant
+    /// runs a ballot twice, its acceptances count for both values.
     Accepted(usize, usize),
 }
 
 impl Votes {
-    /// Notes a new message. Equal ids must mean equal bytes.
+    /// Indexes a new message if it belongs to phase 2. Asserts that configurations with the same id are identical.
     pub(super) fn note(&mut self, message: usize, envelope: &Envelope) {
         let (ballot, founding) = match &envelope.body {
             Body::Accept(accept) => (accept.ballot, Some(&accept.founding)),
@@ -69,8 +69,8 @@ impl Votes {
         self.bits[message / 64] |= 1 << (message % 64);
     }
 
-    /// One founding; strict: no two that share a member. A founding counts once enough servers have accepted it,
-    /// noticed or not.
+    /// Checks that at most one configuration is chosen or, in strict mode, that no two chosen ones share a founder. A
+    /// configuration is chosen once enough servers have accepted it, even if no server has learnt this.
     pub(super) fn check(&mut self, world: &World, instance: &Instance) -> Result<(), String> {
         let mut accepted = vec![0_u8; self.ballots.len()];
         let mut fixed = Vec::new();
@@ -97,7 +97,7 @@ impl Votes {
         Ok(())
     }
 
-    /// Asks the shipped proposer.
+    /// Returns true if the production proposer would consider these acceptances sufficient to choose the configuration.
     fn is_enough(&mut self, instance: &Instance, ballot: usize, founding: usize, accepted: u8) -> bool {
         if let Some(enough) = self.enough.get(&(ballot, founding, accepted)) {
             return *enough;
@@ -120,7 +120,7 @@ impl Votes {
     }
 }
 
-/// The way to a state.
+/// Formats the trace from the initial state to state `end`.
 pub(super) fn trace(messages: &[Envelope], seen: &Seen, ways: &[Way], end: u32) -> String {
     let worlds: HashMap<u32, &World> = seen.iter().map(|(world, number)| (*number, world)).collect();
     let mut path = vec![end];

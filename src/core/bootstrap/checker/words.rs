@@ -1,6 +1,8 @@
-//! Words of operators in every order: two clusters stand, one word keeps each, the second said with or without sight of the first,
-//! and a third that has seen both; each arrives at each of two nodes by itself, in any order. The words are said and weighed by the
-//! shipped code; the figures are those of the model of the plan, which has the same rule.
+//! Model check that operator directives have the same effect in every delivery order, using the production code.
+//!
+//! Two clusters conflict, and one directive keeps each. The second directive is either concurrent with the first or
+//! causally later. An optional third directive follows both. Each directive reaches two nodes separately, in any order.
+//! The expected counts come from an independent reference model of the same rule.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +18,13 @@ use crate::bootstrap::{
 };
 use crate::signing::Signed;
 
-/// The clusters that stand at a node.
+/// Which of the two conflicting clusters a node considers active.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kept {
     Both,
     First,
     Second,
-    /// Both, and operators have said opposite things of them.
+    /// Both clusters are active, because concurrent directives contradict each other.
     Disputed,
 }
 
@@ -33,7 +35,7 @@ fn foundings() -> [Founding; 2] {
     })
 }
 
-/// The knowledge of a node that has heard of both clusters and of no word.
+/// Returns the replicated state of a node that knows both clusters and has received no directive.
 fn silent() -> Knowledge {
     let foundings = foundings().into_iter().map(|founding| (founding.id(), proven(&founding))).collect();
     Knowledge { foundings, ..Knowledge::default() }
@@ -52,7 +54,7 @@ fn kept(knowledge: &Knowledge) -> Kept {
     }
 }
 
-/// The word that node `node` says to keep cluster `kept`, where these words are known.
+/// Returns the directive to keep cluster `kept`, as issued by `node` after it has received the directives in `known`.
 fn say(node: usize, kept: usize, known: &[&Signed<Word>]) -> Signed<Word> {
     let mut knowledge = silent();
     knowledge.words = known.iter().map(|word| (word.id(), (*word).clone())).collect();
@@ -76,7 +78,7 @@ fn orders(words: &[Signed<Word>]) -> Vec<Vec<Signed<Word>>> {
     (0..words.len()).flat_map(from).collect()
 }
 
-/// The states that a node goes through.
+/// Delivers the directives in `order`, and returns which clusters the node considers active after each one.
 fn states(order: &[Signed<Word>], weigh: impl Fn(&Knowledge, &[Signed<Word>]) -> Kept) -> Vec<Kept> {
     let mut knowledge = silent();
     let arrive = |(at, word): (usize, &Signed<Word>)| {
@@ -88,11 +90,12 @@ fn states(order: &[Signed<Word>], weigh: impl Fn(&Knowledge, &[Signed<Word>]) ->
     order.iter().enumerate().map(arrive).collect()
 }
 
-/// The number of orders by whether there is a third word, whether the second had seen the first, and the ends of two nodes.
+/// Number of delivery orders, keyed by whether there is a third directive, whether the second followed the first, and
+/// the final result on each of the two nodes.
 type Ends = BTreeMap<(bool, bool, Kept, Kept), usize>;
 
-/// The ends of both nodes, by whether there is a third word and whether the second had seen the first; and the orders in which a node
-/// that kept one cluster is told to keep the other.
+/// Runs every pair of delivery orders. Returns the final results, and the number of runs in which the first node
+/// switches directly from one cluster to the other.
 fn run(weigh: impl Fn(&Knowledge, &[Signed<Word>]) -> Kept + Copy) -> (Ends, usize) {
     let (mut ends, mut turns) = (BTreeMap::new(), 0);
     for has_seen in [false, true] {

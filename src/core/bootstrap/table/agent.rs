@@ -1,4 +1,4 @@
-//! The translation between a founder of the model and the shipped machine: whole machines are made from it, and read back.
+//! Translates between a founder's model state and the production bootstrap state machine, in both directions.
 
 use std::{
     collections::BTreeSet,
@@ -18,7 +18,7 @@ use crate::bootstrap::{
 };
 use crate::node::NodeId;
 
-/// The answer to a server, without its contents.
+/// The kind of bootstrap decision given to a server, without its payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Answer {
     Wait,
@@ -37,23 +37,23 @@ impl Answer {
     }
 }
 
-/// The agent of one founder, and its clock, which stands still.
+/// One founder's production state machine, with a clock that never advances.
 pub(super) struct Agent {
     pub(super) machine: Bootstrap,
     pub(super) me: usize,
     pub(super) now: Instant,
 }
 
-/// The founding of the three.
+/// Returns the initial configuration with the model's three founders.
 pub(super) fn founding() -> Founding {
     let ballot = Ballot { round: 1, node: id(0) };
     Founding::new(&name(), ballot, (0..3).map(founder).collect(), None)
 }
 
-/// The proof of that, signed once: the search makes many machines.
+/// Certificate of the initial configuration. It is signed only once, because the search builds many state machines.
 static PROOF: LazyLock<Certificate> = LazyLock::new(|| proven(&founding()));
 
-/// The report by which a founder hears that the group exists, signed once by each.
+/// Returns `reporter`'s signed report that the cluster is established. Each report is signed once and cached.
 fn established_by(reporter: usize) -> Knowledge {
     static REPORTS: [OnceLock<Knowledge>; 3] = [const { OnceLock::new() }; 3];
     REPORTS[reporter].get_or_init(|| established(reporter)).clone()
@@ -72,7 +72,7 @@ fn established(reporter: usize) -> Knowledge {
     Knowledge { reports: [(id(reporter), signed(reporter, report))].into(), ..Knowledge::default() }
 }
 
-/// The id that lies in the directory now.
+/// Returns the server id that is currently stored in the data directory.
 fn this_server() -> ServerId {
     "this".to_owned().try_into().unwrap()
 }
@@ -81,7 +81,7 @@ fn others(me: usize) -> BTreeSet<NodeId> {
     (0..3).filter(|other| *other != me).map(id).collect()
 }
 
-/// The record of a founder.
+/// Builds the persistent state that corresponds to a founder's model state.
 fn record(me: usize, of: &Founder) -> FoundingRecord {
     let founding = founding();
     let mut notes = Notes { begun: of.begun, named: true, ..Notes::new(founding.id()) };
@@ -103,7 +103,7 @@ fn record(me: usize, of: &Founder) -> FoundingRecord {
 }
 
 impl Agent {
-    /// The agent as it starts from its record.
+    /// Creates an agent that has just started from its persistent state.
     pub(super) fn restarted(me: usize, of: &Founder) -> Self {
         #[expect(clippy::disallowed_methods, reason = "some instant to start from; only differences matter")]
         let now = Instant::now();
@@ -114,7 +114,7 @@ impl Agent {
         agent
     }
 
-    /// The agent ends and starts again from its record.
+    /// Restarts the agent, keeping only its persistent state.
     pub(super) fn restart(&mut self) {
         let record = self.machine.outbox.record().clone();
         self.machine = Bootstrap::new(config(self.me), record, self.now, StdRng::seed_from_u64(8));
@@ -122,13 +122,15 @@ impl Agent {
         self.save();
     }
 
-    /// Records are never rolled back in this model, so the guard could only delay steps. It has its own model.
+    /// Bypasses the rollback guard, which has its own model. Persistent state is never rolled back here, so the guard
+    /// could only delay steps.
     fn skip_rollback_guard(&mut self) {
         self.machine.guard.waive(PROOF.id());
         self.machine.guard.note_durable();
     }
 
-    /// The agent while a server waits beside it that has just said so, in the midst of its look.
+    /// Creates an agent whose server has just reported that it is waiting to start, and restores the progress of the
+    /// check that all founders are empty.
     pub(super) fn beside_waiting(me: usize, kind: Kind, of: &Founder) -> Self {
         let mut agent = Self::restarted(me, of);
         if of.disk.is_none() {
@@ -147,7 +149,7 @@ impl Agent {
         agent
     }
 
-    /// Saves all that changed; returns what was said.
+    /// Completes all pending writes, and returns the messages that the agent then sends.
     pub(super) fn save(&mut self) -> Vec<(NodeId, Body)> {
         while let Some(unsaved) = self.machine.poll_save() {
             self.machine.saved(unsaved, self.now);
@@ -157,7 +159,7 @@ impl Agent {
             .collect()
     }
 
-    /// The founder that this agent holds; what stands beside the agent is as in `of`.
+    /// Translates the agent back into a model state. The server process and disk are copied from `of`.
     pub(super) fn founder(&self, of: &Founder) -> Founder {
         let record = self.machine.outbox.record();
         let notes = record.notes.as_ref().unwrap();
@@ -184,13 +186,13 @@ impl Agent {
         Answer::of(self.machine.decision())
     }
 
-    /// The server, or whoever starts it, says whether it has data.
+    /// Reports to the agent whether its server has data, as the server or its launcher would.
     pub(super) fn attest(&mut self, kind: Kind, has_state: bool) {
         self.machine.server_reports(report(kind, has_state), self.now);
         self.save();
     }
 
-    /// The server asks, and is answered once that is on disk.
+    /// Requests the decision, with the server's id if `names` is set, and persists the record of that request.
     pub(super) fn ask(&mut self, names: bool) -> Answer {
         let this = this_server();
         let decision = self.machine.server_asks(names.then_some(&this), self.now);
@@ -198,14 +200,14 @@ impl Agent {
         Answer::of(&decision)
     }
 
-    /// `exec` says that the server begins.
+    /// Reports that `exec` is about to start the server, and returns the decision.
     pub(super) fn begin(&mut self, has_state: bool) -> Answer {
         let decision = self.machine.server_begins(report(Kind::Exec, has_state), self.now);
         self.save();
         Answer::of(&decision)
     }
 
-    /// The server reports its group.
+    /// Reports to the agent that its server's cluster is established.
     pub(super) fn establish(&mut self) {
         let report = EstablishedReport {
             cluster_id: founding().id(),
@@ -218,10 +220,10 @@ impl Agent {
         self.save();
     }
 
-    /// The agent learns that the group exists.
+    /// Delivers another founder's report that the cluster is established.
     pub(super) fn hear(&mut self, reporter: usize) {
         self.machine.agreement.learn(&established_by(reporter), &name(), Words::Everywhere);
-        // The look ends with the input after the one that ends its cause.
+        // The check that all founders are empty is cancelled one input after it becomes unnecessary, so run two.
         for _ in 0..2 {
             self.machine.finish_input(self.now);
             self.save();
@@ -233,14 +235,14 @@ impl Agent {
         self.save()
     }
 
-    /// True if this agent says that its server is blank and waits.
+    /// Returns true if this agent tells another founder that its server is empty and waiting.
     pub(super) fn says_blank(&mut self) -> bool {
         let looked = Looked { cluster_id: founding().id(), number: 1, holds: false };
         let said = self.receive((self.me + 1) % 3, Body::Look(looked));
         said.iter().any(|(_, body)| matches!(body, Body::Blank(_)))
     }
 
-    /// This agent looks at `other`, whose server is blank and waits.
+    /// Delivers a response from founder `other` that its server is empty and waiting.
     pub(super) fn see_blank(&mut self, other: usize) {
         let looked = Looked { cluster_id: founding().id(), number: self.machine.look.number(), holds: false };
         self.receive(other, Body::Blank(looked));
@@ -251,8 +253,8 @@ fn report(kind: Kind, has_state: bool) -> ServerReport {
     ServerReport { has_state, once: kind == Kind::Exec, ..ServerReport::blank(this_server()) }
 }
 
-/// True if the server of this founder is seen blank by others. While `exec` is about to begin, that is so for some seconds or for
-/// none: `lingers` decides.
+/// Returns true if other founders would see this founder's server as empty. Just before `exec` starts the server, it
+/// may still appear empty for a few seconds; `lingers` selects whether it does.
 pub(super) fn is_seen(me: usize, kind: Kind, of: &Founder, lingers: bool) -> bool {
     let waits = match of.process {
         Process::Waits => true,

@@ -1,13 +1,14 @@
-//! The small state against a machine that lives on: every sequence of inputs is given to one machine, and to machines that are made
-//! anew from the small state before each input. Both must hold and answer the same, so that nothing matters which the small state
-//! leaves out.
+//! Checks that the founder's model state captures everything that affects the production state machine.
+//!
+//! Every input sequence is applied to one long-lived machine, and to machines rebuilt from the model state before each
+//! input. Both must give the same responses and reach the same state.
 
 use super::{
     agent::{Agent, Answer},
     founder::{Founder, Kind},
 };
 
-/// An input of a founder's agent, as the search gives it.
+/// An input that the model check applies to a founder's agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Input {
     AskBlank,
@@ -30,7 +31,7 @@ const INPUTS: [Input; 8] = [
     Input::Restart,
 ];
 
-/// Inputs in one sequence.
+/// Number of inputs in each sequence.
 const LENGTH: u32 = 4;
 
 impl Input {
@@ -58,7 +59,8 @@ impl Input {
     }
 }
 
-/// The machine of this small state. One that looks stands beside a server that waits.
+/// Builds an agent from a model state. If a check that all founders are empty is in progress, its server is waiting to
+/// start.
 fn made(kind: Kind, of: &Founder) -> Agent {
     if of.look.is_some() { Agent::beside_waiting(0, kind, of) } else { Agent::restarted(0, of) }
 }

@@ -1,4 +1,5 @@
-//! The ends: how many servers are up in the end, after the best and after the worst race, if nothing fails any more.
+//! Computes the final outcomes of each model state: how many servers end up running in the best and worst interleaving,
+//! if nothing else fails.
 #![expect(clippy::disallowed_types, reason = "no order shows")]
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -8,7 +9,8 @@ use super::{
     search::{Explorer, World, Write},
 };
 
-/// An end, by what was lost before: the most and the fewest servers that are up, the write, and the number of lost disks.
+/// A class of final outcomes: the maximum and minimum number of running servers, with the starting state's write status
+/// and number of lost disks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct End {
     pub(super) best: usize,
@@ -17,10 +19,10 @@ pub(super) struct End {
     pub(super) lost: u8,
 }
 
-/// The states of each end: how many, and one of them.
+/// For each class of final outcomes, the number of states that lead to it and one example.
 pub(super) type Ends = BTreeMap<End, (usize, World)>;
 
-/// Follows every state of a search to its ends.
+/// Classifies every explored state by its final outcomes.
 pub(super) fn ends(explorer: &mut Explorer) -> Ends {
     let mut ends = Ends::new();
     let mut known = HashMap::new();
@@ -35,7 +37,8 @@ pub(super) fn ends(explorer: &mut Explorer) -> Ends {
     ends
 }
 
-/// The part of a state that matters from here on: everybody hears of everything, and terms are over.
+/// Reduces a state to what affects its final outcome, by dropping Raft state and assuming that every founder learns
+/// whether the cluster is established.
 fn part(explorer: &mut Explorer, world: &World) -> World {
     let founders = world.founders.map(|number| *explorer.founder(number));
     let established = founders.iter().any(|founder| founder.established);
@@ -74,7 +77,8 @@ fn follow(
     ups
 }
 
-/// True if somebody looks and may pass: meanwhile nobody that can be looked at is started.
+/// Returns true if a founder is checking that all founders are empty and the check can succeed. No server is started
+/// meanwhile.
 fn is_held(explorer: &mut Explorer, part: &World) -> bool {
     let Instance { holds, .. } = explorer.instance;
     let founders = part.founders.map(|number| *explorer.founder(number));

@@ -1,11 +1,11 @@
-//! The states of the model: founders, their servers and disks, and the world that they are in.
+//! State and parameters of the decision model: the founders, their servers and their disks.
 
-/// A kind of server, by the way in which it is started and says who it is.
+/// A kind of server, classified by how it is started and how it identifies itself to the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Kind {
     /// `E`: started by `exec`.
     Exec,
-    /// `p`: polls, attests, and loses its id with its data.
+    /// `p`: reports itself, polls for the decision, and loses its id with its data.
     Polls,
     /// `H`: like `p`, but starts on the response to its heartbeat.
     Heartbeats,
@@ -15,9 +15,9 @@ pub(super) enum Kind {
     ReportsLate,
     /// `K`: keeps its id when it loses its data.
     KeepsId,
-    /// `k`: keeps its id, and attests its data before it votes.
+    /// `k`: keeps its id when it loses its data, and reports its data before it votes.
     KeepsIdAttests,
-    /// `U`: attests nothing.
+    /// `U`: never reports itself.
     Unknown,
 }
 
@@ -36,57 +36,59 @@ impl Kind {
         }
     }
 
-    /// True if its id is still there after its data is lost.
+    /// Returns true if the server keeps its id when it loses its data.
     pub(super) fn keeps_id(self) -> bool {
         matches!(self, Self::KeepsId | Self::KeepsIdAttests)
     }
 }
 
-/// A rule that is left out.
+/// A deliberately introduced bug that the model check must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mutant {
     /// An anonymous request counts as the start of an unknown server.
     ReadClaims,
-    /// An anonymous request replaces the id of the server that was told.
+    /// An anonymous request overwrites the recorded id of the server that was told to bootstrap.
     ReadReleases,
-    /// The record of an anonymous request is kept when an identified server is told.
+    /// The record of an anonymous request is kept when an identified server is later told to bootstrap.
     StaysAnonymous,
     /// The response to a heartbeat is not recorded.
     IgnoresHeartbeat,
-    /// `d`: a server that finds no data starts on the answer that was for its data.
+    /// `d`: a server that has lost its data starts on a decision that was made while it still had data.
     StartsBlank,
-    /// `S`: all were seen blank, but not at one moment.
+    /// `S`: the founders are checked only once, so they may not all have been empty at the same moment.
     OneRound,
-    /// `C`: a look outlives the wait in which it was made.
+    /// `C`: the result of the check that all founders are empty is reused for a later start.
     CachedLook,
-    /// `a`: the agent may be killed between its answer and its note of it.
+    /// `a`: the agent can crash after returning a decision but before persisting that it did so.
     NotesLate,
-    /// `b`: a server is started before it is noted that it begins.
+    /// `b`: a server is started before the start is persisted.
     BeginsLate,
-    /// `s`: that data was attested is not noted.
+    /// `s`: the agent does not persist that its server reported having data.
     IgnoresData,
-    /// `x`: a server that cannot be looked at counts as blank.
+    /// `x`: a server whose state cannot be checked counts as empty.
     UnseenIsBlank,
-    /// `o`: one other founder is looked at.
+    /// `o`: only one of the other founders is checked for data.
     OneOther,
-    /// `l`: the look does not hear that the group exists.
+    /// `l`: founders still report themselves as empty after learning that the cluster is established.
     DeafLook,
-    /// `e`: the look decides once the group exists, too.
+    /// `e`: a successful check that all founders are empty still allows a bootstrap after the cluster is established.
     LookDecides,
 }
 
-/// The instance that is searched.
+/// Parameters of one run of the decision model check.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Instance {
     pub(super) kinds: [Kind; 3],
     pub(super) mutant: Option<Mutant>,
-    /// True if the look at all others is one step; if not, each is looked at by itself, twice, as it is shipped.
+    /// True if the check that all founders are empty is one atomic step. Otherwise each founder is queried separately
+    /// in two rounds, as in production.
     pub(super) at_once: bool,
-    /// Terms of the group in which somebody may be elected.
+    /// Number of Raft terms in which a leader may be elected.
     pub(super) terms: u8,
-    /// False leaves out that a poller which waits is seen (`w`).
+    /// True if other founders can see that a polling server is empty and waiting. False disables this rule (`w`).
     pub(super) pollers_seen: bool,
-    /// False leaves out that nobody is started while another looks (`f`).
+    /// True if no server starts while another founder checks that all founders are empty. False disables this rule
+    /// (`f`).
     pub(super) holds: bool,
     /// True if people and monitors request the decision anonymously.
     pub(super) readers: bool,
@@ -108,31 +110,31 @@ impl Instance {
     }
 }
 
-/// The server that was told to initialise.
+/// The agent's record of which server it has told to bootstrap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Told {
     Nobody,
-    /// Only anonymous requests.
+    /// Only anonymous requests have received the decision.
     Anonymous,
-    /// The one of the id that is there now.
+    /// The server whose id is currently in the data directory.
     This,
-    /// One of an id that was there before.
+    /// A server with an earlier id, which has since been lost.
     Former,
     Anybody,
 }
 
-/// The process of a server.
+/// State of a server's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Process {
-    /// None: whoever starts it asks.
+    /// Not running. The server or its launcher is waiting for a decision.
     Waits,
-    /// None: it was blank, and was told to bootstrap.
+    /// Not running. The server was told to bootstrap while it had no data.
     Told,
-    /// None: it had data, and was told to bootstrap.
+    /// Not running. The server was told to bootstrap while it had data.
     ToldWithData,
-    /// None: it was told to resume.
+    /// Not running. The server was told to resume.
     ToldToResume,
-    /// None: `exec` has said that it begins.
+    /// Not running. `exec` has reported that it is about to start the server.
     Begun,
     Up,
     Leads,
@@ -144,7 +146,8 @@ impl Process {
     }
 }
 
-/// Progress of a look: rounds in which all were seen blank, and the founders that were seen in this one (a bit each).
+/// Progress of the check that all founders are empty: the number of completed rounds, and a bit set of the founders
+/// seen empty in the current round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Progress {
     pub(super) rounds: u8,
@@ -156,7 +159,7 @@ impl Progress {
     pub(super) const PASSED: Self = Self { rounds: 2, seen: 0 };
 }
 
-/// The data of a server: its vote, and whether it has the write.
+/// A server's persistent Raft state: its term, its vote, and whether it has the model's single write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub(super) struct Disk {
     pub(super) term: u8,
@@ -164,7 +167,8 @@ pub(super) struct Disk {
     pub(super) has_write: bool,
 }
 
-/// A founder: the agent's record and look, the server's process and its disk; no disk is a blank directory.
+/// Model state of one founder: the agent's state, the server process and the disk. A `disk` of `None` is an empty data
+/// directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Founder {
     pub(super) told: Told,
@@ -185,19 +189,19 @@ impl Founder {
         disk: None,
     };
 
-    /// True if the agent has recorded an identified server.
+    /// Returns true if the agent has recorded a start, or has told an identified server to bootstrap.
     pub(super) fn is_noted(&self) -> bool {
         self.begun || !matches!(self.told, Told::Nobody | Told::Anonymous)
     }
 
-    /// The directory emptied, with all that runs in it.
+    /// Returns this founder after its data directory is emptied, which also stops a running server.
     pub(super) fn wiped(self, kind: Kind) -> Self {
         let told = if self.told == Told::This && !kind.keeps_id() { Told::Former } else { self.told };
         let process = if self.process.is_up() { Process::Waits } else { self.process };
         Self { told, process, disk: None, ..self }
     }
 
-    /// This founder when founder `names[n]` is called `n`.
+    /// Returns this founder's state after a permutation that renumbers founder `names[n]` as `n`.
     pub(super) fn renamed(mut self, names: [usize; 3]) -> Self {
         let new = |old: usize| u8::try_from(names.iter().position(|name| *name == old).unwrap()).unwrap();
         if let Some(Progress { seen, .. }) = &mut self.look {
@@ -209,8 +213,9 @@ impl Founder {
         self
     }
 
-    /// The founder with notes that mean the same as its own: one that has begun, one that was told under a former id and one that
-    /// was told under several ids are judged alike for ever, as `instances::notes_that_are_judged_alike_lead_alike` checks.
+    /// Normalises the start history to reduce the state space. A recorded start, a decision given to an earlier server
+    /// id and a decision given to several ids always lead to the same behaviour, as
+    /// `instances::notes_that_are_judged_alike_lead_alike` checks.
     pub(super) fn plain(self) -> Self {
         let is_dirty = self.begun || matches!(self.told, Told::Former | Told::Anybody);
         let told = if is_dirty { Told::Nobody } else { self.told };
@@ -218,13 +223,13 @@ impl Founder {
     }
 }
 
-/// A step of one founder, with what it says of it.
+/// A transition of one founder, with its label for traces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Step {
     pub(super) next: Founder,
     pub(super) label: &'static str,
-    /// True if data is lost.
+    /// True if the transition loses data.
     pub(super) loses: bool,
-    /// True if nothing fails in it.
+    /// True if the transition is normal progress, not a failure or an anonymous read.
     pub(super) is_good: bool,
 }

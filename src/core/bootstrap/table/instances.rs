@@ -1,14 +1,18 @@
-//! The instances that are searched, where each ends, and the rules that are left out.
+//! Runs the decision model check on each instance, checks the final outcomes, and verifies that each mutant is
+//! detected.
 //!
-//! The figures are held against the model of the plan, which has the same rules in another language and without this code: with the
-//! look as one step, as there, the states before the write and their ends are the same to the last one (`EEE` 340, 609 and 853 of
-//! them with no disk lost, one and two). With the write there are fewer here, because the shipped machine does three things at once
-//! that the model keeps apart: who hears that the group exists looks no more, who reports it has begun, and `exec` starts nothing by
-//! an answer that has changed since. As it is shipped, each founder looks at each other one by itself, twice, which makes more
-//! states; the properties are the same.
+//! The state counts are compared with an independent reference model of the same rules, written in another language. If
+//! the check that all founders are empty is one atomic step, as in that model, the states before the write and their
+//! outcomes match exactly. For `EEE` there are 340, 609 and 853 such states with zero, one and two lost disks.
 //!
-//! The model has one rule that the shipped table has not: it tells a server that attests nothing to bootstrap once. The table tells it
-//! so again, and says `server_unknown`; `a_lost_disk_of_a_server_that_attests_nothing_is_not_seen` is what that costs.
+//! After the write there are fewer states here, because the production code combines steps that the reference model
+//! separates: learning that the cluster is established cancels the check, reporting it records a start, and `exec` does
+//! not act on a decision that has since changed. In production each founder queries every other founder separately in
+//! two rounds, which adds states but preserves the properties.
+//!
+//! The reference model has one extra rule: a server that never reports itself is told to bootstrap only once. The
+//! production code repeats the decision, with the remark `server_unknown`.
+//! `a_lost_disk_of_a_server_that_attests_nothing_is_not_seen` shows the cost.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +24,7 @@ use super::{
     steps,
 };
 
-/// Searches an instance, and fails with the way to a broken property.
+/// Explores an instance, and panics with a trace if a property is violated.
 fn search(kinds: &str, change: impl FnOnce(&mut Instance)) -> Explorer {
     let mut instance = Instance::of(kinds);
     change(&mut instance);
@@ -31,7 +35,7 @@ fn search(kinds: &str, change: impl FnOnce(&mut Instance)) -> Explorer {
     explorer
 }
 
-/// Searches an instance without a rule, and fails if that breaks nothing.
+/// Explores an instance that is expected to be unsafe, and panics if no property is violated.
 fn caught(kinds: &str, mutant: Option<Mutant>, at_once: bool) {
     let instance = Instance { mutant, at_once, ..Instance::of(kinds) };
     let mut explorer = Explorer::new(instance);
@@ -39,10 +43,10 @@ fn caught(kinds: &str, mutant: Option<Mutant>, at_once: bool) {
     println!("{kinds} without {mutant:?}, after {} states: {broken}", explorer.ways.len());
 }
 
-/// The most and the fewest servers that are up in the end, and the number of states that end so.
+/// The maximum and minimum number of servers that end up running, and the number of states with that outcome.
 type Counted = ((usize, usize), usize);
 
-/// The states of each best and worst end in which `is_meant`.
+/// Counts the states by their best and worst final outcome, including only the outcomes that match `is_meant`.
 fn counted(explorer: &mut Explorer, is_meant: impl Fn(&End) -> bool) -> BTreeMap<(usize, usize), usize> {
     let mut counted = BTreeMap::new();
     for (end, (count, _)) in ends(explorer) {
@@ -57,7 +61,8 @@ fn before_the_write(lost: u8) -> impl Fn(&End) -> bool {
     move |end| end.write == Write::None && end.lost == lost
 }
 
-/// Every kind alone, as it is shipped, with a look as one step, and in two terms.
+/// Checks each safe kind of server on its own, with both the atomic and the two-round check for empty founders. Also
+/// checks `exec` over two Raft terms.
 #[test]
 fn three_of_a_kind_lose_no_write_and_have_no_two_leaders() {
     for kinds in ["EEE", "ppp", "HHH", "PPP", "kkk"] {
@@ -129,7 +134,8 @@ fn the_states_before_the_write_end_as_in_the_model() {
     }
 }
 
-/// With nothing lost and all seen, a first start that failed is tried again by all, whatever the race: nobody is left behind.
+/// If no disk is lost and every waiting server is visible, all founders can retry a failed first start in every
+/// interleaving.
 #[test]
 fn without_a_lost_disk_no_race_leaves_a_server_behind() {
     for kinds in ["EEE", "ppp", "kkk"] {
@@ -160,7 +166,7 @@ fn anonymous_reads_lose_no_write_and_strand_no_founder() {
     }
 }
 
-/// A founder whose empty server may initialise before an anonymous read, and may not after it.
+/// Returns a founder whose empty server may bootstrap before an anonymous read but not after it, if there is one.
 fn stranded(explorer: &Explorer) -> Option<Founder> {
     let instance = &explorer.instance;
     let may_initialise = |founder: &Founder| {
@@ -265,7 +271,7 @@ fn a_lost_disk_of_a_server_that_attests_nothing_is_not_seen() {
     caught("UUU", None, false);
 }
 
-/// The search knows one state for notes that are judged alike: every step from either leads to the same.
+/// The search merges equivalent start histories into one state. This is sound only if they have the same transitions.
 #[test]
 fn notes_that_are_judged_alike_lead_alike() {
     for kinds in ["EEE", "ppp", "PPP", "kkk", "KKK"] {
@@ -296,14 +302,14 @@ fn notes_that_are_judged_alike_lead_alike() {
     }
 }
 
-/// The search of an instance that may break a property.
+/// Explores an instance, ignoring any property violation.
 fn search_any(kinds: &str) -> Explorer {
     let mut explorer = Explorer::new(Instance::of(kinds));
     explorer.search().ok();
     explorer
 }
 
-/// Each founder that is translated into a machine is read back from it.
+/// Translating a founder's model state into a state machine and back gives the same state.
 #[test]
 fn the_translation_loses_nothing() {
     for kinds in ["EEE", "PPP", "kkk", "UUU"] {

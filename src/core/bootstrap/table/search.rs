@@ -1,4 +1,5 @@
-//! The search: every interleaving of three founders, with a Raft group of one write and a few terms as the world around them.
+//! Explores every interleaving of three founders, whose servers form a simplified Raft group with one write and a few
+//! terms.
 #![expect(
     clippy::disallowed_types,
     reason = "no order shows: the search visits states in the order of its queue"
@@ -16,39 +17,39 @@ use super::{
     steps,
 };
 
-/// A state of the world.
+/// A global state of the decision model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct World {
-    /// The founders, by number.
+    /// Each founder's state, as an index into the table of interned states.
     pub(super) founders: [u16; 3],
-    /// Disks with data that were lost, at most two.
+    /// Number of disks with data that have been lost, at most two.
     pub(super) lost: u8,
     pub(super) write: Write,
-    /// Terms that have had a leader, a bit each.
+    /// Bit set of the Raft terms that have had a leader.
     pub(super) led: u8,
 }
 
-/// The one write.
+/// Status of the model's single client write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Write {
     None,
     Acknowledged,
-    /// Two disks were lost before anybody had reported that the group exists: it may be gone.
+    /// The write was lost. This is allowed only if two disks were lost before the cluster was reported as established.
     Gone,
 }
 
-/// A step of the world.
+/// A transition between global states.
 pub(super) struct Next {
     pub(super) world: World,
     pub(super) label: &'static str,
     pub(super) by: usize,
     pub(super) with: Option<usize>,
-    /// True if nothing fails in it, and the group does nothing in it.
+    /// True if the transition is normal bootstrap progress, not a failure or an action of the Raft group.
     pub(super) is_good: bool,
     pub(super) broken: Option<&'static str>,
 }
 
-/// The step by which a state was reached first, and the new names of its founders.
+/// The transition that first reached a state, with the permutation of founders that made the state canonical.
 #[derive(Clone, Copy)]
 pub(super) struct Way {
     pub(super) before: World,
@@ -60,7 +61,7 @@ pub(super) struct Way {
 
 pub(super) struct Explorer {
     pub(super) instance: Instance,
-    /// The renamings under which the kinds are the same.
+    /// The permutations of founders that preserve each founder's server kind.
     renamings: Vec<[usize; 3]>,
     founders: Vec<Founder>,
     numbers: HashMap<Founder, u16>,
@@ -71,12 +72,12 @@ pub(super) struct Explorer {
     pub(super) ways: HashMap<World, Option<Way>>,
 }
 
-/// A step of one founder with others, by the shipped machine.
+/// An interaction with others that changes one founder's state. The production code computes the result.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Single {
     Establish,
     Hear,
-    /// Founders that are seen blank, a bit each.
+    /// Sees the founders in this bit set as empty.
     See(u8),
 }
 
@@ -98,7 +99,7 @@ impl Explorer {
         }
     }
 
-    /// The number of founders that were seen.
+    /// Returns the number of distinct founder states found so far.
     pub(super) fn founders(&self) -> u16 {
         u16::try_from(self.founders.len()).unwrap()
     }
@@ -117,7 +118,7 @@ impl Explorer {
         number
     }
 
-    /// Searches until every state was seen, or a property is broken: the way to that is returned.
+    /// Explores all reachable states, and returns a trace as the error if a property is violated.
     pub(super) fn search(&mut self) -> Result<(), String> {
         let new = self.number(Founder::NEW);
         let start = World { founders: [new; 3], lost: 0, write: Write::None, led: 0 };
@@ -146,7 +147,8 @@ impl Explorer {
         Ok(())
     }
 
-    /// The first of all states that differ in the names of equal founders alone.
+    /// Returns the smallest state among those that differ only by a permutation of founders of the same kind, and that
+    /// permutation.
     pub(super) fn canonical(&mut self, world: &World) -> (World, [usize; 3]) {
         let mut best = (*world, RENAMINGS[0]);
         for number in 1..self.renamings.len() {
@@ -169,7 +171,7 @@ impl Explorer {
         best
     }
 
-    /// Everything that can happen next.
+    /// Returns every transition from `world`.
     pub(super) fn next(&mut self, world: &World) -> Vec<Next> {
         let mut next = Vec::new();
         let founders = world.founders.map(|number| self.founders[usize::from(number)]);
@@ -252,7 +254,7 @@ impl Explorer {
         next
     }
 
-    /// True if a founder's server is seen blank.
+    /// Returns true if other founders would see this founder's server as empty.
     pub(super) fn is_seen(&mut self, by: usize, number: u16) -> bool {
         let Instance { kinds, mutant, pollers_seen, at_once, .. } = self.instance;
         let mut founder = self.founders[usize::from(number)];
@@ -265,7 +267,7 @@ impl Explorer {
             || can_be_seen && *seen.or_insert_with(|| agent::is_seen(by, kinds[by], &founder, !at_once))
     }
 
-    /// The looks of one founder at the others.
+    /// Adds the transitions in which founder `by` checks whether the other founders are empty.
     fn look(&mut self, world: &World, by: usize, next: &mut Vec<Next>) {
         let me = self.founders[usize::from(world.founders[by])];
         let mutant = self.instance.mutant;
@@ -309,7 +311,8 @@ impl Explorer {
         next.push(Next { world: after, label, by, with: None, is_good: true, broken: None });
     }
 
-    /// The group: `by` is elected by `other`, or acknowledges the write with it.
+    /// Adds the Raft transitions in which `by` is elected with the vote of `other`, or commits the write by replicating
+    /// it to `other`.
     fn elect(&mut self, world: &World, by: usize, other: usize, next: &mut Vec<Next>) {
         let [me, voter] = [by, other].map(|founder| self.founders[usize::from(world.founders[founder])]);
         let (Some(mine), Some(theirs)) = (me.disk, voter.disk) else { return };
@@ -358,7 +361,7 @@ impl Explorer {
         }
     }
 
-    /// The way to a state, and the last step after it.
+    /// Formats the trace from the initial state through the transition `last`.
     fn trace(&self, last: Way) -> String {
         let mut path = vec![last];
         while let Some(Some(way)) = self.ways.get(&path[path.len() - 1].before) {

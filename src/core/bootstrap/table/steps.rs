@@ -1,4 +1,4 @@
-//! Everything that one founder does without the others, each step taken by the shipped machine.
+//! Computes the local transitions of one founder by running the production state machine.
 
 use super::{
     agent::{Agent, Answer},
@@ -8,7 +8,7 @@ use super::{
 /// The label of an anonymous request by a person or a monitor.
 pub(super) const READ: &str = "is read anonymously";
 
-/// The steps of founder `me`.
+/// Returns every transition that founder `me` can make without the other founders.
 pub(super) fn steps(me: usize, of: &Founder, instance: &Instance) -> Vec<Step> {
     let mut steps =
         Steps { me, of: *of, kind: instance.kinds[me], mutant: instance.mutant, steps: Vec::new() };
@@ -44,12 +44,13 @@ impl Steps {
         self.steps.push(Step { next, label, loses, is_good: false });
     }
 
-    /// The end of a wait: with it ends the look.
+    /// Returns the progress of the check for empty founders after the server stops waiting. It is discarded, except by
+    /// the `CachedLook` mutant.
     fn look_after(&self) -> Option<Progress> {
         self.of.look.filter(|_| self.mutant == Some(Mutant::CachedLook))
     }
 
-    /// Kills and lost disks.
+    /// Adds the failure transitions: the process is killed, or the disk is lost.
     fn fail(&mut self) {
         let of = self.of;
         let (killed, label) = if of.process.is_up() {
@@ -62,7 +63,8 @@ impl Steps {
         self.add_failure(of.wiped(self.kind), label, of.disk.is_some());
     }
 
-    /// An anonymous request to an agent that has had no report since it started, or has that of a waiting server.
+    /// Adds the transitions for an anonymous request. The agent has either had no report since it started, or has one
+    /// from a waiting server.
     fn read(&mut self) {
         let of = self.of;
         let mut agents = vec![Agent::restarted(self.me, &of)];
@@ -81,7 +83,7 @@ impl Steps {
         }
     }
 
-    /// A question of the one that starts the server, as its kind asks it.
+    /// Adds the transitions in which the server or its launcher requests the decision, in the way that its kind does.
     fn ask(&mut self) {
         if matches!(self.kind, Kind::AsksFirst | Kind::ReportsLate) && !self.of.is_noted() {
             self.ask_so(false, false);
@@ -93,7 +95,8 @@ impl Steps {
     fn ask_so(&mut self, attests: bool, names: bool) {
         let has_data = self.of.disk.is_some();
         let mut asked = self.of;
-        // The answer of a look that was made before is still there.
+        // The mutant lets an earlier successful check for empty founders override the fact that the cluster is
+        // established.
         if self.mutant == Some(Mutant::LookDecides) && asked.look == Some(Progress::PASSED) {
             asked.established = false;
         }
@@ -111,7 +114,7 @@ impl Steps {
             (Answer::Wait, _) => Process::Waits,
             (Answer::Bootstrap, false) => Process::Told,
             (Answer::Bootstrap, true) => Process::ToldWithData,
-            // It has no data, so that it does not start: it asks again.
+            // A server without data cannot resume, so it asks again.
             (Answer::Resume, false) if !attests => Process::Waits,
             (Answer::Resume, _) => Process::ToldToResume,
         };
@@ -139,7 +142,7 @@ impl Steps {
         self.add(next, label);
     }
 
-    /// The notes of `next`, less what a mutant does not note.
+    /// Returns `next`, but drops a newly recorded start if the `IgnoresData` mutant is active.
     fn noted(&self, mut next: Founder) -> Founder {
         if self.mutant == Some(Mutant::IgnoresData) && self.kind != Kind::Exec {
             next.begun = self.of.begun;
@@ -147,7 +150,8 @@ impl Steps {
         next
     }
 
-    /// `exec` says that the server begins, and starts it by the same answer alone.
+    /// Adds the transition in which `exec` reports the imminent start. It proceeds only if the decision is still
+    /// `bootstrap`.
     fn begin(&mut self) {
         let mut begins = self.of;
         if self.mutant == Some(Mutant::LookDecides) && begins.look == Some(Progress::PASSED) {
@@ -180,7 +184,8 @@ impl Steps {
         self.add_failure(failed, "its start FAILS, nothing written", false);
     }
 
-    /// The server was told what to do with its data, and starts if that is still there.
+    /// Adds the transitions for a server that had data when it received its decision. It starts only if the data is
+    /// still there.
     fn start_with_data(&mut self) {
         let of = self.of;
         let up = Founder { process: Process::Up, look: self.look_after(), ..of };
@@ -223,7 +228,7 @@ impl Steps {
     }
 }
 
-/// The founder after its server has reported its group.
+/// Returns the founder's state after its server reports that the cluster is established.
 pub(super) fn establish(me: usize, of: &Founder, instance: &Instance) -> Founder {
     let mut agent = Agent::restarted(me, of);
     agent.establish();
@@ -234,7 +239,7 @@ pub(super) fn establish(me: usize, of: &Founder, instance: &Instance) -> Founder
     next
 }
 
-/// The founder after it has heard that the group exists.
+/// Returns the founder's state after it learns from a peer that the cluster is established.
 pub(super) fn hear(me: usize, of: &Founder, instance: &Instance) -> Founder {
     let mut agent = Agent::beside_waiting(me, instance.kinds[me], of);
     agent.hear((me + 1) % 3);
@@ -245,7 +250,7 @@ pub(super) fn hear(me: usize, of: &Founder, instance: &Instance) -> Founder {
     }
 }
 
-/// The founder after it has seen that the servers of these others are blank, one after the other.
+/// Returns the founder's state after it sees each server in `others` as empty, in that order.
 pub(super) fn see(me: usize, of: &Founder, others: &[usize], instance: &Instance) -> Founder {
     let mut agent = Agent::beside_waiting(me, instance.kinds[me], of);
     others.iter().for_each(|other| agent.see_blank(*other));

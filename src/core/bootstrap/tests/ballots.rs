@@ -1,4 +1,4 @@
-//! Ballots: when one begins, who counts and votes in it, and what ends it.
+//! Tests of Paxos ballots: when one starts, which servers count and vote in it, and what ends it.
 
 use super::*;
 
@@ -78,8 +78,8 @@ fn changed_terms_are_not_mixed_with_what_was_accepted() {
 
 #[test]
 fn a_founding_that_was_taken_over_is_accepted_even_after_this_server_moved() {
-    // Server 1 accepted {0,1,2} when server 0 had another address; then all restarted. Every quorum of three meets
-    // that founding, so that a server 0 that insisted on its new address would block all three for ever.
+    // Server 1 accepted {0,1,2} while server 0 had a different address, then all restarted. Every quorum of three
+    // includes that accepted value, so server 0 would block bootstrap permanently if it insisted on its new address.
     let mut moved = founder(0);
     moved.endpoints = [("raft".parse().unwrap(), "10.9.9.9:5001".to_owned())].into();
     let old = Ballot { round: 1, node: id(1) };
@@ -121,7 +121,8 @@ fn a_silent_founder_is_done_without_after_the_patience_only() {
     assert_eq!(host.decision(), "join", "with its own vote these are three");
 }
 
-/// Ballots that overtake each other while they wait for a dead founder each began its patience anew.
+/// The timeout for a dead founder must not restart with each ballot, or competing ballots could keep waiting for it
+/// indefinitely.
 #[test]
 fn a_founder_gone_for_the_patience_is_not_waited_for_again_in_the_next_ballot() {
     let before = founding(1..4, 1);
@@ -174,7 +175,7 @@ fn named_founders_found_with_one_of_them_dead_once_it_was_asked() {
     assert_eq!(host.decision(), "bootstrap");
 }
 
-/// One message of the last round there is would leave no round for any other.
+/// Promising the maximum round would let a single message block every later ballot.
 #[test]
 fn a_ballot_far_ahead_is_refused_and_leaves_nothing_behind() {
     let mut host = Host::new(config(3));
@@ -189,7 +190,7 @@ fn a_ballot_far_ahead_is_refused_and_leaves_nothing_behind() {
     assert_eq!(prepared(&host.wait(SECOND)).round, 1);
 }
 
-/// Any other refusal, and one of another ballot, leaves it as it is.
+/// Only a refusal that names a higher promise ends the ballot. Other refusals, and refusals of other ballots, do not.
 #[test]
 fn a_ballot_ends_once_a_higher_one_is_promised() {
     let mut host = Host::new(config(3));
@@ -207,7 +208,8 @@ fn a_ballot_ends_once_a_higher_one_is_promised() {
     assert!(!goes_on(ballot, Some(higher), Refusal::Promised));
 }
 
-/// Two that know of different servers notice together that there are too many, though each alone counts few enough.
+/// The limit applies to the union of the servers that the proposer and acceptor know, even if each set alone is within
+/// it.
 #[test]
 fn a_ballot_is_refused_if_proposer_and_acceptor_together_count_too_many() {
     let mut host = Host::new(config(2));
@@ -223,7 +225,8 @@ fn a_ballot_is_refused_if_proposer_and_acceptor_together_count_too_many() {
     assert_eq!(host.disk.promised, None);
 }
 
-/// The proposer adds whom a server counts that it does not know, asks again, and gives up once there are too many.
+/// The proposer adds the servers that an acceptor counts to its own set and retries. It gives up once the set exceeds
+/// the limit.
 #[test]
 fn a_proposer_counts_whom_others_count() {
     let mut host = Host::new(config(3));
@@ -377,7 +380,7 @@ fn founders_differ_only_from_those_of_servers_that_found_too() {
     }
 }
 
-/// A server is named by the name that it announces, and by its id alone if it has said none yet.
+/// The reason lists each server by its advertised name and id, or by id alone if it has no name yet.
 #[test]
 fn whoever_makes_too_many_is_named_once() {
     let mut host = Host::new(config(3));

@@ -1,8 +1,9 @@
-//! Clusters: what is believed of each, by whose word, and when there are two.
+//! Tests of which reports about a cluster are trusted, and of conflicts between two clusters.
 
 use super::{reading::Reading, *};
 
-/// A packet in the name of a member is not believed: the member itself is asked, with a number that only it learns.
+/// Unsolicited state is not trusted. The agent requests it from the apparent sender, with a nonce that only that member
+/// receives.
 #[test]
 fn knowledge_counts_only_as_the_answer_of_the_node_that_was_asked() {
     let cluster = founding(0..3, 1);
@@ -59,7 +60,8 @@ fn a_report_of_another_cluster_changes_nothing_but_a_remark_here() {
     assert_eq!((host.decision(), host.machine.remarks()), ("resume", &[][..]));
 }
 
-/// A joiner that was started has no data yet: its start is no second witness to a claim, which ends with the first.
+/// A joining server that was just started has no data, so it does not confirm a cluster known only from a report.
+/// Retracting that report removes the cluster.
 #[test]
 fn a_joiner_that_begins_does_not_bear_witness_to_a_claim() {
     let claim: ClusterId = [9; 16].into();
@@ -76,7 +78,8 @@ fn a_joiner_that_begins_does_not_bear_witness_to_a_claim() {
     assert_eq!(host.machine.cluster(), None, "nobody claims it any more");
 }
 
-/// Once it is admitted, the voters name it, and it has data though its agent was not told.
+/// Once the voter list includes a joining server that was started, the server is assumed to have data even without a
+/// report.
 #[test]
 fn a_joiner_of_a_founded_cluster_that_has_begun_is_a_voter_once_it_is_named() {
     let cluster = founding(1..4, 1);
@@ -89,8 +92,8 @@ fn a_joiner_of_a_founded_cluster_that_has_begun_is_a_voter_once_it_is_named() {
     assert_eq!(host.decision(), "resume");
 }
 
-/// A server's claim of a cluster that nobody founded here is its own: it ends with the server's word, and while nobody who made
-/// it is alive, nothing is founded and nobody joins.
+/// A cluster known only from a server's report lasts until the report is retracted. While no reporter is alive, no
+/// server bootstraps or joins.
 #[test]
 fn a_claim_is_kept_with_its_reporter_and_taken_back_with_him() {
     let claim: ClusterId = [9; 16].into();
@@ -127,7 +130,7 @@ fn a_server_with_data_brings_its_cluster_with_it() {
     assert_eq!(host.decision(), "join", "its voters are known now");
 }
 
-/// No claim and no founding of others can stop the restarts of a cluster that runs.
+/// A conflicting report or initial configuration must not prevent the servers of a running cluster from restarting.
 #[test]
 fn a_rival_never_takes_a_decision_away_from_a_server_of_its_own_proven_cluster() {
     let (one, other) = (founding(0..3, 1), founding(3..6, 2));
@@ -194,7 +197,7 @@ fn a_node_is_spoken_of_as_reporter_founder_or_voter() {
     assert!(may(5, [9; 16].into()), "nobody founded that one");
 }
 
-/// Nobody founded either cluster: each stands while a server says so.
+/// Neither cluster was bootstrapped by the agents, so each exists only while some server reports it.
 #[test]
 fn a_conflict_of_claims_ends_with_the_data_of_one() {
     let mut host = Host::new(config(3));
@@ -209,7 +212,8 @@ fn a_conflict_of_claims_ends_with_the_data_of_one() {
     assert_eq!((host.decision(), host.machine.cluster().unwrap().id), ("join", [8; 16].into()));
 }
 
-/// A turn bears so many signatures: of thousands of servers those hear it first by whom the cluster stands.
+/// The number of messages signed per event loop turn is limited, so in a large cluster the founders and voters are sent
+/// new reports first.
 #[test]
 fn what_is_said_here_is_told_first_to_those_who_have_a_say() {
     let cluster = founding([0, 98, 99], 1);

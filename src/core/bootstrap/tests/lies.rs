@@ -1,16 +1,18 @@
-//! The lies of strangers: without a group key everybody who reaches the port is a member, and signs whatever he likes with keys of
-//! his own. None of it changes what a server of a founded cluster is told once it has begun, or was told to, and no blank server is told
-//! to create another cluster by it.
+//! Tests against false statements from untrusted peers.
+//!
+//! Without a gossip encryption key, any host that reaches the port can join and sign anything with its own keys. This
+//! must not change the decision for a server that has been started or told to bootstrap, or make an empty server create
+//! a different cluster.
 
 use super::*;
 
-/// The stranger, and two ids more that he has made up.
+/// Indices of the attacker's three identities.
 const STRANGERS: [usize; 3] = [7, 8, 9];
 
-/// Place of the server that was told nothing yet.
+/// Position in `servers()` of the server that has not yet been given a decision.
 const BLANK: usize = 0;
 
-/// Servers in the middle of their lives, with what each is told.
+/// Returns servers at various stages of their lifecycle, each with its expected decision.
 fn servers() -> Vec<(&'static str, Host)> {
     let keyless = |expect| Config { words: Words::Here, ..config(expect) };
     let one = founding(0..3, 1);
@@ -46,7 +48,7 @@ fn servers() -> Vec<(&'static str, Host)> {
     let mut voter = knowing(&others);
     with_data(&mut voter, &others);
     lists(&mut voter, &others, &[1, 2, 3], &[0, 1, 2, 3]);
-    // Its server ran before any agent did, and has listed its voters.
+    // An adopted cluster: the server ran before any agent did, and has reported its voters.
     let mut adopted = Host::new(keyless(3));
     adopted.see(sightings(9));
     let old = ClusterId::from([5; 16]);
@@ -70,7 +72,8 @@ fn servers() -> Vec<(&'static str, Host)> {
     all
 }
 
-/// All that a stranger can say of the cluster that is known here, and of others.
+/// Returns the false statements that an attacker can make about the `known` cluster and about others, each with a
+/// description.
 fn lies(known: ClusterId) -> Vec<(&'static str, Knowledge)> {
     let stranger = STRANGERS[2];
     let ballot = |round| Ballot { round, node: id(stranger) };
@@ -150,7 +153,7 @@ fn no_lie_changes_what_a_server_of_a_founded_cluster_is_told() {
             host.hear(STRANGERS[2], Body::Known(Box::new(knowledge)));
             host.see(sightings(9));
             host.wait(SECOND);
-            // A server that nobody has started yet waits for an operator where two clusters have one name.
+            // If two clusters share a name, a server that has never been started waits for an operator.
             let may_wait = at == BLANK && host.decision() == "conflict";
             let is_same = host.machine.cluster() == Some(&cluster) && *host.machine.decision() == before;
             if !is_same && !may_wait {
@@ -165,7 +168,8 @@ fn no_lie_changes_what_a_server_of_a_founded_cluster_is_told() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Founders that are made up on this server's own terms are members like others: that much a stranger can do.
+/// Known limit: an attacker who invents enough founders to match `--bootstrap-expect` is indistinguishable from real
+/// members.
 #[test]
 fn no_lie_lets_a_blank_server_create_a_cluster_but_with_as_many_as_it_expects() {
     let mut wrong = Vec::new();
@@ -185,14 +189,14 @@ fn no_lie_lets_a_blank_server_create_a_cluster_but_with_as_many_as_it_expects() 
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Word of a reporter that its server holds this data, and of its group.
+/// Returns a message in which `reporter` reports its server's id and cluster.
 fn beside(reporter: usize, server_id: &str, group: GroupReport) -> Body {
     let server_id = server_id.to_owned().try_into().unwrap();
     let holds = Some(Holding { server_id, cluster_id: group.cluster_id, starts: None });
     told(reporter, Report { number: 1, holds, group: Some(group), ..Report::default() })
 }
 
-/// The agent of server 1 has lost its state, and node 5 stands in its place.
+/// Server 1's agent has lost its state, and a new agent, node 5, now reports for the same server.
 #[test]
 fn an_heir_speaks_for_a_voter_and_where_strangers_report_only_once_no_other_is_left() {
     let cluster = founding(1..4, 1);
@@ -212,7 +216,8 @@ fn an_heir_speaks_for_a_voter_and_where_strangers_report_only_once_no_other_is_l
     assert_eq!(all, [[8, 8], [7, 8]]);
 }
 
-/// Nobody founded the cluster: where strangers report, a server goes by its own list of voters, once it has one.
+/// In an adopted cluster without a gossip encryption key, once the local server has reported a voter list, only those
+/// voters' reports count.
 #[test]
 fn of_a_cluster_that_was_adopted_whoever_is_listed_here_has_a_say() {
     let old = ClusterId::from([5; 16]);

@@ -1,4 +1,4 @@
-//! Overrides: a founding that an operator names, and all its founders accept.
+//! Tests of overrides: initial configurations that an operator chooses and that all their founders must accept.
 
 use super::*;
 
@@ -91,7 +91,7 @@ fn a_founder_looks_into_its_server_before_it_accepts_an_override() {
     assert_eq!((begun.decision(), begun.machine.cluster().unwrap().id), ("bootstrap", forced.id()));
 }
 
-/// Without a group key a stranger could say that he is an operator.
+/// Without a gossip encryption key, an attacker could pose as an operator, so a replicated override is not trusted.
 #[test]
 fn without_a_group_key_an_override_is_said_at_each_founder_and_ends_a_cluster_there_alone() {
     let one = founding(0..3, 1);
@@ -133,7 +133,8 @@ fn without_a_group_key_an_override_is_said_at_each_founder_and_ends_a_cluster_th
     assert_eq!(third.machine.cluster().unwrap().id, left.id(), "most of the founders have accepted it");
 }
 
-/// It takes effect where the server is blank and was told nothing; elsewhere it is a rival.
+/// An override applies to an empty server that has not been given a decision. For any other server it is a conflicting
+/// cluster.
 #[test]
 fn an_override_takes_no_server_that_was_told_otherwise_and_has_not_accepted_it() {
     let one = founding(0..3, 1);
@@ -231,7 +232,8 @@ fn an_offer_that_is_overridden_by_another_is_waited_for_no_more() {
     assert_eq!(record.pending(), None);
 }
 
-/// A founding that servers agreed on and that never came to life gives way; one that did has to be named.
+/// An override always supersedes a configuration that was never established. It supersedes an established cluster only
+/// by naming it.
 #[test]
 fn an_operators_founding_stands_in_the_place_of_what_it_names_and_of_what_never_began() {
     let one = founding(0..3, 1);

@@ -1,4 +1,5 @@
-//! The record: nothing is said before it is on disk, and one that cannot be trusted votes nothing.
+//! Tests of persistent state: no message is sent before the state it depends on is written, and a node with untrusted
+//! state does not vote.
 
 use super::*;
 
@@ -23,7 +24,8 @@ fn nothing_leaves_before_the_record_is_written() {
     assert_eq!(host.decision(), "bootstrap");
 }
 
-/// The copy may have given other votes, also after it is gone; the flag is in the record.
+/// A copy of the state may have cast other votes, so the node must not vote even after the copy is gone. The flag is
+/// persisted.
 #[test]
 fn a_doubted_record_votes_no_more_and_a_founding_ends_that() {
     let mut host = Host::new(config(3));
@@ -60,7 +62,7 @@ fn a_doubted_record_votes_no_more_and_a_founding_ends_that() {
     );
 }
 
-/// An id that another process has goes on.
+/// A reset must not retire a node id that another process is still using.
 #[test]
 fn a_reset_retires_no_id_that_another_process_has() {
     let mut host = Host::new(config(3));
@@ -96,7 +98,7 @@ fn what_the_disk_refuses_is_neither_said_nor_lost_and_is_said_once_it_is_written
     host.machine.save_failed("disk full".to_owned(), host.now);
     assert!(host.reasons().contains(&"fault"));
     assert_eq!(host.machine.poll_message(), None, "a promise that is not on disk");
-    // A later ballot is not promised either, and what the server says is kept, not written.
+    // While the write is failing, a later ballot is not promised, and the server's report is kept only in memory.
     host.machine.handle_message(id(1), &message(6), host.now);
     let cluster = founding(0..3, 1);
     let told = Message { cluster_name: name(), body: founded(&cluster) };
@@ -106,7 +108,7 @@ fn what_the_disk_refuses_is_neither_said_nor_lost_and_is_said_once_it_is_written
         .unwrap();
     assert!(host.machine.poll_save().is_none() && !host.machine.is_durable());
     assert_eq!(host.machine.poll_message(), None);
-    // Written in the end.
+    // The write finally succeeds.
     assert_eq!(refused.record().promised.map(|ballot| ballot.round), Some(5));
     host.disk = refused.record().clone();
     host.machine.saved(refused, host.now);

@@ -1,4 +1,4 @@
-//! The rollback guard's requests, messages and exemptions. Its safety is model-checked in `checker::rollback`.
+//! Tests of the rollback guard's requests, messages and exemptions. Its safety is model-checked in `checker::rollback`.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn launched(starts: u64) -> ServerReport {
     ServerReport { starts: Some(starts), once: true, ..server_with_data("s") }
 }
 
-/// A voter of an established cluster of three, whose server was last started with counter 5.
+/// Returns a voter of an established cluster of three, whose server was last started with counter 5.
 fn voter() -> (Host, ClusterId) {
     let cluster = founding(0..3, 1);
     let mut host = Host::knowing(config(3), &cluster);

@@ -1,19 +1,19 @@
-//! The server beside an agent: what it is told by what it reports.
+//! Tests of how the local server's reports determine its bootstrap decision.
 
 use super::*;
 
-/// Word of the server about its data, in the table of what it is told.
+/// The server's report about its data: one dimension of the decision table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Says {
     Nothing,
-    /// Blank, under the id that was told.
+    /// No data, with the server id that was told to bootstrap.
     Blank,
-    /// Blank, under another id.
+    /// No data, with a different server id.
     BlankOther,
     Data,
 }
 
-/// Notes of what was said to the server before.
+/// The agent's record of earlier decisions and starts: one dimension of the decision table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Noted {
     Nothing,
@@ -92,7 +92,8 @@ fn a_server_that_begins_is_blank_never_again() {
     assert!(matches!(decision, Decision::Wait { .. }));
 }
 
-/// Messages may come late: an answer to a question of an earlier life of this node, or of an earlier wait, says nothing of now.
+/// A delayed response that a founder is empty is ignored if it answers a request from before a restart or from an
+/// earlier wait.
 #[test]
 fn a_late_answer_to_a_look_of_an_earlier_life_is_none() {
     let cluster = founding(0..3, 1);
@@ -125,12 +126,12 @@ fn a_late_answer_to_a_look_of_an_earlier_life_is_none() {
     assert_eq!(host.reasons(), ["server_state_lost"]);
 }
 
-/// The next life of server 0, which throws other dice.
+/// Returns server 0 restarted with a different random seed.
 fn restarted_otherwise(disk: &FoundingRecord, now: Instant) -> Bootstrap {
     Bootstrap::new(config(3), disk.clone(), now, StdRng::seed_from_u64(8))
 }
 
-/// The look that lets a blank server start ends with the wait that the answer ends: the answer itself is what it allowed.
+/// A successful check that all founders are empty allows exactly one `bootstrap` response, and is then discarded.
 #[test]
 fn a_poller_that_is_blank_again_is_told_by_the_answer_that_ends_its_wait() {
     let cluster = founding(0..3, 1);
@@ -205,7 +206,8 @@ fn a_new_agent_beside_the_data_of_a_voter_is_that_voter() {
     assert_eq!(group.voters.len(), 3);
 }
 
-/// It was silent when the others founded, and expects another number since: or the others are made up.
+/// The founder did not vote for the configuration. Either it was unreachable and its `--bootstrap-expect` has since
+/// changed, or the signers are an attacker's identities.
 #[test]
 fn a_founder_that_has_not_voted_begins_only_on_its_own_terms() {
     let cluster = founding(0..3, 1);
@@ -235,8 +237,9 @@ fn a_founder_that_has_not_voted_begins_only_on_its_own_terms() {
     }
 }
 
-/// Every cell of the table of what a server is told: by its own word, by what was noted, by whether the group exists, and by its
-/// place among the voters. A blank server that is not new is told to initialise in no cell; only a look at the others does that.
+/// Checks every combination of the server's report, the agent's start history, whether the cluster is established, and
+/// whether the server is a voter. An empty server that may have run before is never told to bootstrap here; only the
+/// check that all founders are empty allows that.
 #[test]
 fn each_cell_of_the_table_of_what_a_server_is_told() {
     let cluster = founding(0..3, 1);
@@ -327,7 +330,8 @@ fn each_reason_to_wait_is_named() {
     assert_eq!(host.reasons(), ["server_holds_data"]);
 }
 
-/// The answer was lost on its way, or the agent has ended before it gave one: nothing was started, and nothing is lost.
+/// A start report is retried if the response was lost or the agent exited before responding. No server was started, so
+/// this is not data loss.
 #[test]
 fn a_start_that_is_said_again_is_the_same_start() {
     let cluster = founding(0..3, 1);
@@ -379,7 +383,7 @@ fn data_of_an_earlier_start_than_is_known_is_from_a_backup() {
     again.drain();
     assert_eq!(again.decision(), "resume");
 
-    // Both the record and the data were restored; the others have heard of a later start.
+    // Both the agent's state and the server's data were restored from a backup, but a peer knows of a later start.
     let mut restored = Host::knowing(config(3), &cluster);
     restored.machine.server_attests(started(6), restored.now);
     restored.drain();
@@ -505,7 +509,7 @@ fn a_server_has_begun_under_its_own_number() {
     }
 }
 
-/// A backup that was put back, or a disk that was mounted late: its data is what was reported before.
+/// Data can reappear after a restore from backup or a late disk mount. It is then reported again, as before.
 #[test]
 fn data_that_is_there_again_is_reported_again() {
     let cluster = founding(0..3, 1);

@@ -1,8 +1,9 @@
-//! Lists of voters: whose list counts, the numbers on it, and who is on it no more.
+//! Tests of voter lists: which reported list is in effect, how ordinals are tracked, and how removed voters are
+//! treated.
 
 use super::*;
 
-/// A list of voters with the numbers that their servers have.
+/// Returns a cluster report that lists the given voters with their ordinals.
 fn numbered(cluster_id: ClusterId, index: u64, voters: &[(usize, u16)]) -> EstablishedReport {
     let voter = |(server, number): &(usize, u16)| VoterReport {
         voter: VoterRef::Id(id(*server)),
@@ -35,14 +36,15 @@ fn a_voter_has_the_number_that_its_server_lists_and_no_number_is_forgotten() {
     assert_eq!((ordinals(&host).len(), host.machine.number_on_disk()), (3, Some(4)));
     let same = numbered(cluster.id(), 9, &[(0, 1), (1, 1)]);
     assert_eq!(host.machine.established(&same, host.now), Err(ReportRefused::SameNumber(1)));
-    // By hand, without its number again.
+    // A manual report may refer to a voter by ordinal alone, and the voter keeps that ordinal.
     host.machine.established(&numbered(cluster.id(), 10, &four), host.now).unwrap();
     host.machine.established(&report(cluster.id(), 11, &[VoterRef::Ordinal(4)]), host.now).unwrap();
     host.drain();
     assert_eq!(ordinals(&host), [Some(4)]);
 }
 
-/// A founder lost its disk, was removed, and is admitted with a vote at once: by its new number it knows that it lost nothing.
+/// A founder loses its disk, is removed, and is added back directly as a voter. Its new ordinal shows that it is a new
+/// member, for which an empty disk is expected.
 #[test]
 fn a_founder_that_was_admitted_anew_joins_under_its_new_number() {
     let cluster = founding(0..3, 1);
@@ -84,7 +86,7 @@ fn a_list_names_each_voter_once() {
     assert_eq!(host.decision(), "bootstrap", "nothing has changed");
 }
 
-/// The last word of a reporter counts, whatever index it has: a wrong one is corrected by the next.
+/// A reporter's latest report replaces its earlier ones regardless of index, so a wrong index can be corrected.
 #[test]
 fn a_wrong_index_ends_with_the_next_report_of_the_same_server() {
     let cluster = founding(0..3, 1);
@@ -95,7 +97,8 @@ fn a_wrong_index_ends_with_the_next_report_of_the_same_server() {
     assert_eq!(host.machine.cluster().unwrap().voters.len(), 3);
 }
 
-/// A list that was committed is known to a majority of itself. One that was not needs no person, though its reporter is dead.
+/// A committed voter list is known to a majority of its voters. An uncommitted one can therefore be refuted without an
+/// operator, even if its reporter is dead.
 #[test]
 fn a_list_that_a_majority_of_its_voters_denies_is_refuted() {
     let cluster = founding(0..3, 1);
@@ -130,7 +133,8 @@ fn two_lists_of_one_version_are_no_quorum_and_are_shown() {
     assert_eq!(host.machine.remarks(), []);
 }
 
-/// Without a version, the newest list is that of whoever had heard of all others when its server spoke.
+/// If the server has no configuration version, a changed voter list gets a higher index than every report that its
+/// agent has seen.
 #[test]
 fn a_list_without_a_version_is_newer_than_all_that_its_reporter_had_heard_of() {
     let cluster = founding(0..4, 1);
@@ -186,7 +190,7 @@ fn an_operators_word_on_the_voters_counts_against_all_that_was_reported_before()
     host.machine.established(&report(cluster.id(), 4, &both), host.now).unwrap();
     host.drain();
     assert_eq!(voters(&host), [id(0), id(3)], "its own reports carry it on");
-    // One that the list keeps carries it, too; its operator has said nothing.
+    // A voter kept by the operator's list also carries the directive in its reports, although no command was run there.
     let of_host = known(&host);
     let carried = host.disk.own_report().unwrap().group.clone().unwrap();
     let theirs = GroupReport { generation: carried.generation, ..group(cluster.id(), 5, [0, 3, 4]) };
@@ -224,7 +228,7 @@ fn two_words_on_the_voters_that_have_not_seen_each_other_leave_no_quorum_and_equ
     assert!(host.machine.remarks().iter().all(|reason| reason.code() != "voters_differ"), "it has seen both");
 }
 
-/// The word of the agent beside the leader that this server is on the list, or for what it waits.
+/// Returns the leader's agent's notification that this server is a member, or that it must wait for the given reason.
 fn admittance(cluster_id: ClusterId, wait: Option<Held>) -> Admittance {
     Admittance { cluster_id, is_listed: wait.is_none(), wait, members: vec![] }
 }
@@ -339,7 +343,8 @@ fn a_founder_that_was_removed_is_told_no_number() {
     assert_eq!([0, 1, 2, 3].map(|server| founding.ordinal(id(server))), [None, Some(1), Some(2), Some(3)]);
 }
 
-/// A word on an older list of the same reporter says nothing of this one, and two lists of one version are both there.
+/// A denial of an earlier report does not refute the reporter's current list. Two different lists with the same index
+/// are reported as `voters_differ`.
 #[test]
 fn a_list_is_refuted_by_those_who_have_heard_of_it_and_go_by_an_older_one() {
     let cluster = founding(0..3, 1);
@@ -358,7 +363,8 @@ fn a_list_is_refuted_by_those_who_have_heard_of_it_and_go_by_an_older_one() {
     }
 }
 
-/// A server that puts itself on the list, has data and is on none was removed, or its first start was cut off on the way.
+/// If a kind of server adds itself to the cluster, one that has data but is not listed was either removed or
+/// interrupted during its first start.
 #[test]
 fn a_server_whose_first_start_was_cut_off_is_started_again_where_it_puts_itself_on_the_list() {
     let cluster = founding(0..3, 1);
@@ -379,7 +385,7 @@ fn a_server_whose_first_start_was_cut_off_is_started_again_where_it_puts_itself_
     }
 }
 
-/// A server that never had a vote may join with data of this cluster; a removed voter must be emptied first.
+/// A server that was never a voter may join with data of this cluster; a removed voter must be emptied first.
 #[test]
 fn a_server_that_was_named_once_is_missed_once_it_is_not() {
     let cluster = founding(1..4, 1);

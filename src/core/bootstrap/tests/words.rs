@@ -1,4 +1,4 @@
-//! Operators' words on clusters and nodes, and what is forgotten.
+//! Tests of operator directives: resolving conflicts, resetting agents, and forgetting nodes.
 
 use super::*;
 
@@ -50,8 +50,8 @@ fn a_reset_gives_up_the_id_and_when_all_have_done_so_the_cluster_is_over() {
     assert!(host.reasons().contains(&"too_few_servers"), "the cluster is over: it can found a new one");
 }
 
-/// Servers that keep their ids can vote again once an operator has ended their cluster: left out of the count, six could found
-/// twice by three.
+/// Servers that keep their ids can vote again after an operator retires their cluster, so they must still count towards
+/// the limit. Otherwise six servers could bootstrap two clusters of three.
 #[test]
 fn servers_of_a_cluster_that_an_operator_ended_go_on_counting() {
     let cluster = founding(0..3, 1);
@@ -65,7 +65,7 @@ fn servers_of_a_cluster_that_an_operator_ended_go_on_counting() {
     assert!(!host.reasons().contains(&"too_many_servers"), "a retired one votes no more");
 }
 
-/// The life of a server before it was forgotten.
+/// Returns the last known generation and address of a server that is being forgotten.
 fn last_life(server: usize) -> LastLife {
     LastLife { epoch: crate::node::Epoch(5), bump: 0, addr: founder(server).addr }
 }
@@ -157,7 +157,8 @@ fn to_forget_a_node_does_not_take_its_vote_away() {
     assert!(!host.reasons().contains(&"too_many_servers"), "{:?}", host.reasons());
 }
 
-/// Nobody else hears of the word, so that the node cannot answer it.
+/// Without a gossip encryption key the `forget` directive is not replicated, so the forgotten node never learns of it
+/// and cannot respond.
 #[test]
 fn without_a_group_key_a_forgotten_node_counts_again_once_it_is_seen() {
     let mut host = Host::new(Config { words: Words::Here, ..config(3) });
