@@ -82,7 +82,7 @@ pub enum Beside {
     Unknown,
     /// The server has no data, and no server has been started with this agent.
     Blank,
-    /// The server has no data, was told to `join`, and is waiting to be added or started.
+    /// The server was told to `join` and is waiting to be added or started. It normally has no data.
     Waiting,
     /// The server has been started or has data.
     Begun,

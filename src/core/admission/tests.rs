@@ -117,7 +117,8 @@ fn an_odd_list_keeps_a_gone_voter_until_a_newcomer_is_ready_and_an_even_one_does
     assert_eq!(step(&without, 0), "admit d with a vote");
 }
 
-/// etcd 3.4.23 was observed to reject a new learner while any voter is disconnected, with or without the key.
+/// etcd 3.4.23 was observed to reject a new learner while any voter is disconnected, with or without a gossip
+/// encryption key.
 #[test]
 fn a_server_that_takes_no_learner_beside_the_dead_has_these_removed_first() {
     let mut look = look(ETCD, 3, 1);

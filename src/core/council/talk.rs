@@ -117,7 +117,7 @@ pub enum State {
     #[n(0)]
     #[default]
     Unknown,
-    /// The server has no data, and a launcher is waiting to start it.
+    /// The server is waiting to be started. It has no data, or has data that still allows it to join.
     #[n(1)]
     Waiting,
     /// The server has been started or has data.
