@@ -1,5 +1,5 @@
-//! The whole configuration, checked once. Flags, environment and file become a `Config` here, in which nothing later can
-//! find a mistake.
+//! Builds the agent's configuration from flags, environment variables and the config file. All validation happens here,
+//! so code that receives a `Config` can assume that it is valid.
 
 mod address;
 mod change;
@@ -41,33 +41,33 @@ use crate::{
     node::NodeName,
 };
 
-/// The longest time that a graceful stop may take in all.
+/// Maximum total duration of a graceful shutdown.
 pub const LEAVE_WITHIN: Duration = Duration::from_secs(3);
 
-/// A complete configuration of the agent, whose values go together.
+/// The agent's complete, validated configuration.
 ///
-/// It has the fields of the [`Draft`] it was made of, and of those that depend on the host or on each other the final
-/// values. Only [`Config::new`] makes one, so that no function that takes one need check anything.
+/// It dereferences to the [`Draft`] it was built from, and adds the final values of settings that depend on the host or
+/// on other settings. Only [`Config::new`] creates one, so functions that take one need no further checks.
 #[derive(Debug)]
 pub struct Config {
     pub(crate) draft: Draft,
-    /// `--node-name`, or the host's name.
+    /// `--node-name`, or the hostname.
     pub node_name: NodeName,
-    /// `--state-dir`, or the usual place on this host.
+    /// `--state-dir`, or the default location on this host.
     pub state_dir: PathBuf,
-    /// `--retry-join`, and `--join` as one more.
+    /// The seed providers: each `--retry-join`, plus one static provider for the `--join` addresses.
     pub retry_join: Vec<Spec>,
-    /// `--replace-failed`, or what fits the server.
+    /// `--replace-failed`, or the default for the kind of server.
     pub replace_failed: ReplaceFailed,
-    /// Permission to bootstrap a cluster: `--join-only` and `--cluster-id` take it away.
+    /// The policy on bootstrapping: with `--join-only` or `--cluster-id`, this agent may only join an existing cluster.
     pub admission: Admission,
-    /// Variables of the environment that begin like those of the flags and set none of them.
+    /// Environment variables that have the `CHRONIK_AGENT_` prefix but match no flag.
     pub ignored_variables: Vec<String>,
-    /// Source of each value that was given, by flag; all others are defaults.
+    /// The source of each explicitly set value, by flag name. Flags that are not listed have their default value.
     pub origins: BTreeMap<&'static str, String>,
 }
 
-/// The values are read like fields of the configuration.
+/// Exposes the draft's settings as fields of the configuration.
 impl Deref for Config {
     type Target = Draft;
 
@@ -77,20 +77,20 @@ impl Deref for Config {
 }
 
 impl Config {
-    /// Checks everything that was given, and expands `~` in paths. Reads no files.
+    /// Parses and validates all options, and expands `~` in paths. Reads no files.
     ///
     /// # Errors
-    /// The first mistake, with flag, value and remedy.
+    /// Returns the first invalid setting, with its flag, value and a suggested fix.
     pub fn resolve(options: &Options, host: &Host) -> Result<Self, ConfigError> {
         let mut draft = Draft::default();
         options.set(&mut draft)?;
         Ok(Self { origins: options.origins(), ..Self::new(draft, host)? })
     }
 
-    /// Checks that the values go together, and takes from `host` those that are missing.
+    /// Checks that the settings are consistent, and fills in host-dependent defaults from `host`.
     ///
     /// # Errors
-    /// The first mistake, with flag, value and remedy.
+    /// Returns the first invalid setting, with its flag, value and a suggested fix.
     pub fn new(draft: Draft, host: &Host) -> Result<Self, ConfigError> {
         rules::check(&draft)?;
         let draft = with_endpoints_of_server(draft);
@@ -106,19 +106,20 @@ impl Config {
         })
     }
 
-    /// The terms on which this agent takes part in a founding; `None`: it never bootstraps.
+    /// Returns the servers that this agent expects at bootstrap, as a count or a list of founders. `None` means that it
+    /// never bootstraps.
     pub fn terms(&self) -> Option<Terms> {
         let named = self.founders.clone().map(Terms::Named);
         named.or(self.bootstrap_expect.map(Terms::Count))
     }
 
-    /// The specs with their secrets masked.
+    /// Returns the seed provider specs, with secrets masked.
     pub fn seed_specs(&self) -> Vec<String> {
         self.retry_join.iter().map(ToString::to_string).collect()
     }
 }
 
-/// The draft with the endpoints that a server of its kind has, as far as it does not name them itself.
+/// Adds the default endpoints for the kind of server, except those that the draft already sets.
 fn with_endpoints_of_server(mut draft: Draft) -> Draft {
     for endpoint in draft.server.iter().flat_map(|server| server.kind().facts().endpoints) {
         let is_named = |given: &EndpointFlag| endpoint.names.contains(&given.name.as_str());
@@ -164,7 +165,7 @@ fn retry_join(draft: &Draft) -> Result<Vec<Spec>, ConfigError> {
     Ok(specs)
 }
 
-/// A cluster's id says that this agent joins, so that `--join-only` beside it says nothing more.
+/// Returns the policy on bootstrapping. `--cluster-id` implies `--join-only`, so it takes precedence.
 fn admission(draft: &Draft) -> Admission {
     match (draft.cluster_id, draft.join_only) {
         (Some(id), _) => Admission::Only(id),
@@ -191,7 +192,7 @@ mod tests {
         assert_eq!(config.terms().map(|terms| terms.expect()), Some(1));
         assert_eq!((config.seed_gate, config.admission), (SeedGate::Strict, Admission::Found));
         let joins = |flags: &[(&str, &str)]| resolve(flags.iter().copied()).unwrap().admission;
-        // One file for all: the count is the cluster's.
+        // All servers can share one config file: the count describes the cluster, not this node.
         assert_eq!(joins(&[("join-only", "true"), ("bootstrap-expect", "3")]), Admission::JoinOnly);
         let alone = [("join-only", "true"), ("bootstrap-expect", "1"), ("join", "10.0.0.1")];
         assert_eq!(joins(&alone), Admission::JoinOnly);
@@ -227,7 +228,7 @@ mod tests {
     #[test]
     fn a_printed_configuration_holds_no_secret() {
         let spec = "provider=aws tag_key=a tag_value=b access_key_id=AKIA secret_access_key=hush-hush";
-        // A build without that provider refuses the spec, and prints no more of it.
+        // A build without the AWS provider rejects the spec, and its error must not leak the secret either.
         let config = resolve([("retry-join", spec), ("http-token-file", "/t")]);
         let printed = format!("{config:?}");
         assert!(printed.contains("retry") && !printed.contains("hush-hush"), "{printed}");

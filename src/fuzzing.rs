@@ -1,11 +1,11 @@
-//! The fuzz target of the shell: the state directory's records. Built for fuzzing and for tests alone; the core has the
-//! others.
+//! Provides the fuzz target for state directory records. Built only for fuzzing and tests; the other targets are in the
+//! core crate.
 
 #[cfg(test)]
 #[path = "../fuzz/replay.rs"]
 mod replay;
 
-/// Records of the state directory, with the checksum they have and with the right one.
+/// Parses `data` as a state directory record, both as it is and with a valid checksum added.
 pub fn record(data: &[u8]) {
     crate::state_dir::fuzzing::record(data);
 }

@@ -1,4 +1,4 @@
-//! The shell around the core: sockets, files, clocks, signals, and the tasks that drive it.
+//! Provides the I/O layer around the sans-IO core: sockets, files, clocks, signals and the tasks that drive the core.
 
 pub(crate) mod accepting;
 pub mod advertise;

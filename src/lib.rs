@@ -1,9 +1,8 @@
-//! The agent as a library: [`agent::Agent::bind`], then [`agent::Agent::run`] until told to stop.
+//! The agent as a library: call [`agent::Agent::bind`], then [`agent::Agent::run`], which runs until it is stopped.
 //!
-//! A server that has its agent inside asks it through a [`handle::Handle`]: [`handle::Handle::decision`] is what to do,
-//! as a value; [`handle::Handle::establish`] says that it is done; [`handle::Handle::snapshot`] is everything else.
-//! `examples/embedded` founds a real Raft group that way.
-//!
+//! A server that embeds the agent talks to it through a [`handle::Handle`]: [`handle::Handle::decision`] returns
+//! whether to bootstrap, join or resume; [`handle::Handle::establish`] reports that the cluster exists;
+//! [`handle::Handle::snapshot`] returns all other state. `examples/embedded` bootstraps a real Raft group this way.
 #![doc = include_str!("ARCHITECTURE.md")]
 
 pub mod api;

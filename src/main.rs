@@ -1,4 +1,4 @@
-//! The program: parses, logs, dispatches, and alone picks exit codes.
+//! The binary's entry point: parses arguments, sets up logging and runs a command. All exit codes are chosen here.
 
 use std::{
     fmt::Display,
@@ -18,13 +18,14 @@ use chronik_agent::{
 use chronik_providers::text::abridged;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Wrong usage or configuration: EX_USAGE of sysexits.h. Clap's own 2 means something else here.
+/// Exit code for a usage or configuration error: EX_USAGE in sysexits.h. Clap's default, 2, means "nothing matched"
+/// here.
 const USAGE: u8 = 64;
 
 /// Length limit of a line in an error message, which may quote an oversized value.
 const LINE_MAX: usize = 4000;
 
-/// The heap, one for all threads. Profilers see only the system's.
+/// The global allocator, with one heap for all threads. Heap profilers see only the system allocator.
 #[cfg(not(system_heap))]
 #[global_allocator]
 static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
@@ -52,7 +53,7 @@ fn run_agent(options: Options) -> ExitCode {
         Ok(read) => read,
         Err(error) => return fail(&error, USAGE),
     };
-    // The agent reads it again; this is to find a mistake before anything starts.
+    // The agent reads the token again later. This read only catches a mistake before anything starts.
     if let Some(Err(error)) = config.http_token_file.as_deref().map(Token::read) {
         return fail(&error, USAGE);
     }
@@ -60,7 +61,7 @@ fn run_agent(options: Options) -> ExitCode {
         sources.warnings().iter().for_each(|warning| warn(warning));
         return print_plan(&config);
     }
-    // Files and sockets get their modes one by one; this is for those that a library may make.
+    // The agent sets the mode of each of its files and sockets. The umask covers any that a library creates.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     let (log, levels) = match log::subscriber::begin(config.log_format == LogFormat::Json, &config.log_level)
     {
@@ -70,14 +71,14 @@ fn run_agent(options: Options) -> ExitCode {
     for warning in sources.warnings() {
         tracing::warn!("possible configuration mistake: {warning}");
     }
-    // One thread for gossip and one for everything else: a host with 64 processors is no reason for 64 threads.
+    // One thread for gossip and one for everything else, however many CPUs the host has.
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = match builder.worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return fail(&format_args!("cannot start the runtime: {error}"), 1),
     };
     let ended = runtime.block_on(agent::run(config, sources, (&log, levels)));
-    // A look at a name server that does not answer, or at a disk, cannot be called back, and nobody waits for it any more.
+    // Do not wait for blocking DNS lookups or disk I/O: they cannot be cancelled, and their results are not needed.
     runtime.shutdown_background();
     let code = match ended {
         Ok(()) => {
@@ -128,8 +129,8 @@ fn print_plan(config: &Config) -> ExitCode {
     if obstacles.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Runs a command. Never inlined: the futures of all commands take 40 kB of the stack, which the main thread of an agent would hold for
-/// good.
+/// Runs a subcommand. Never inlined: the futures of all subcommands take 40 kB of stack, which a running agent's main
+/// thread would otherwise hold permanently.
 #[inline(never)]
 fn run_command(command: Command) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -140,7 +141,7 @@ fn run_command(command: Command) -> ExitCode {
     let (mut out, mut err) = (io::stdout(), io::stderr());
     let mut output = Output { out: &mut out, err: &mut err, terminal };
     let done = runtime.block_on(command.run(&mut output, interrupted()));
-    // Likewise.
+    // Do not wait for blocking DNS lookups or disk I/O, which cannot be cancelled.
     runtime.shutdown_background();
     match done {
         Ok(Outcome::Done) => ExitCode::SUCCESS,
@@ -148,7 +149,7 @@ fn run_command(command: Command) -> ExitCode {
         Ok(Outcome::NothingMatched) => 2.into(),
         Ok(Outcome::TimedOut) => 3.into(),
         Ok(Outcome::ProviderFailed) => 4.into(),
-        // As a shell reports a process that SIGTERM has ended.
+        // The code that a shell reports for a process killed by SIGTERM.
         Ok(Outcome::Stopped) => 143.into(),
         Err(
             error @ (CliError::Spec(_)
@@ -156,13 +157,14 @@ fn run_command(command: Command) -> ExitCode {
             | CliError::NoCommand(_)
             | CliError::Exec(ExecError::Usage(_))),
         ) => fail(&error, USAGE),
-        // `chronik-agent members | head -1` has read enough.
+        // A closed pipe is not an error, as in `chronik-agent members | head -1`.
         Err(CliError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => fail(&error, 1),
     }
 }
 
-/// Completes at SIGINT or SIGTERM. They are caught from the first poll on; they end a command that never polls this.
+/// Completes on SIGINT or SIGTERM. The handlers are installed on the first poll, so a command that never polls this
+/// future is killed by either signal.
 async fn interrupted() {
     let (Ok(mut terminate), Ok(mut interrupt)) =
         (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
@@ -185,7 +187,7 @@ fn warn(warning: &dyn Display) {
 }
 
 fn report(message: &dyn Display) {
-    // It may name something that another host has said.
+    // The message may quote text from another host, so control characters are escaped.
     let message = message.to_string();
     let lines: Vec<_> = message.lines().map(|line| abridged(&shown(line), LINE_MAX).into_owned()).collect();
     // If standard error is closed, there is nothing left to do.

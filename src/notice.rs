@@ -1,4 +1,4 @@
-//! Notices: what operators and scripts are told of, in one table: an event, a sentence with names in it, and what to do.
+//! Defines the notices shown to operators and scripts: one table of events, message templates and suggested fixes.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,33 +12,33 @@ use tracing::Level;
 
 use crate::{choice::Choice, membership::MemberStatus, node::NodeId};
 
-/// Most names in a line; the rest is counted.
+/// Maximum number of names in one message; the rest appear as "and N more".
 const MOST_NAMES: usize = 10;
-/// Notices that are kept for readers: what happens in a bad night.
+/// Number of notices kept in the history, enough for a night of incidents.
 const KEPT: usize = 256;
 
-/// The kind of a notice, by the name that scripts know it by.
+/// The event type of a notice, as named in logs and in `--on`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum EventName {
-    /// A member came, or is back.
+    /// A member joined or rejoined.
     MemberJoined,
-    /// A member said goodbye.
+    /// A member left gracefully.
     MemberLeft,
-    /// A member answers no more.
+    /// A member was declared failed.
     MemberFailed,
-    /// The vote of a server is missing, though there is a majority.
+    /// A voter is unavailable, but the cluster still has quorum.
     VoterFailed,
-    /// There is no majority any more.
+    /// The cluster lost quorum.
     QuorumLost,
-    /// There is one again.
+    /// The cluster regained quorum.
     QuorumBack,
-    /// The server is to do something else than before.
+    /// The decision for the local server (wait, bootstrap, resume, join or conflict) changed.
     Decision,
-    /// It is open which cluster is meant, or who this node is.
+    /// A conflict was detected, such as two clusters with the same name or two nodes with the same id.
     Conflict,
-    /// A provider of seeds stays down.
+    /// A seed provider has failed several times in a row.
     ProviderFailed,
-    /// It answers again.
+    /// A failed seed provider has recovered.
     ProviderBack,
 }
 
@@ -87,16 +87,16 @@ impl Choice for EventName {
     }
 }
 
-/// One row of the table of notices. In the texts, a name in braces stands for what is the case.
+/// The template of a notice. In its texts, a name in braces is a placeholder.
 #[derive(Debug, Clone, Copy)]
 pub struct NoticeRow {
-    /// The event.
+    /// The event type.
     pub event: EventName,
-    /// The level of its line in the log.
+    /// The log level.
     pub level: Level,
-    /// Sentence that says what is the case.
+    /// The message that describes what happened.
     pub sentence: &'static str,
-    /// Sentence that says what to do about it; empty if there is nothing to do.
+    /// The suggested fix; empty if no action is needed.
     pub remedy: &'static str,
 }
 
@@ -104,73 +104,73 @@ const fn row(event: EventName, level: Level, sentence: &'static str, remedy: &'s
     NoticeRow { event, level, sentence, remedy }
 }
 
-/// Members came.
+/// Notice that members joined.
 pub(crate) const JOINED: NoticeRow = row(EventName::MemberJoined, Level::INFO, "{names} joined", "");
-/// Members said goodbye.
+/// Notice that members left gracefully.
 pub(crate) const LEFT: NoticeRow = row(EventName::MemberLeft, Level::INFO, "{names} left", "");
-/// Members answer no more, whose votes are not needed.
+/// Notice that members were declared failed.
 pub(crate) const FAILED: NoticeRow = row(EventName::MemberFailed, Level::INFO, "{names} failed", "");
-/// Remedy for agents that are gone.
+/// Suggested fix when agents are down.
 const START_AGENTS: &str = "type `systemctl start chronik-agent` on {hosts}, and start the server there";
-/// Remedy for servers that are silent beside agents that live.
+/// Suggested fix when servers are unresponsive but their agents are alive.
 const START_SERVERS: &str = "start the server on {hosts}, and start it again where it runs";
-/// A majority without some.
+/// Message for unavailable voters while quorum holds.
 const VOTES_MISSING: &str =
     "the vote of {names} is missing: {alive} of {voters} voters are alive, and {required} are needed";
-/// No majority.
+/// Message for lost quorum.
 const MAJORITY_MISSING: &str =
     "quorum is lost without {names}: {alive} of {voters} voters are alive, and {required} are needed";
 
-/// Votes are missing.
+/// Notice that voters are unavailable while quorum holds.
 pub(crate) const VOTER_FAILED: NoticeRow =
     row(EventName::VoterFailed, Level::WARN, VOTES_MISSING, START_AGENTS);
-/// Votes are missing, and all their agents live.
+/// Notice that voters are unavailable although their agents are all alive.
 pub(crate) const VOTER_SILENT: NoticeRow =
     row(EventName::VoterFailed, Level::WARN, VOTES_MISSING, START_SERVERS);
-/// The majority is gone.
+/// Notice that quorum is lost.
 pub(crate) const QUORUM_LOST: NoticeRow =
     row(EventName::QuorumLost, Level::ERROR, MAJORITY_MISSING, START_AGENTS);
-/// The majority is gone, and all agents live.
+/// Notice that quorum is lost although the missing voters' agents are all alive.
 pub(crate) const QUORUM_SILENT: NoticeRow =
     row(EventName::QuorumLost, Level::ERROR, MAJORITY_MISSING, START_SERVERS);
-/// This node hears nobody.
+/// Notice that this node cannot see a quorum because it is cut off from the other members.
 pub(crate) const QUORUM_UNSEEN: NoticeRow = row(
     EventName::QuorumLost,
     Level::ERROR,
     "quorum is out of sight: this agent hears nothing of {names}",
     "connect this host to {hosts} again",
 );
-/// The voters are not known well enough to count them.
+/// Notice that too little is known about the voters to determine quorum.
 pub(crate) const QUORUM_UNKNOWN: NoticeRow = row(
     EventName::QuorumLost,
     Level::WARN,
     "there is no quorum that can be relied on: {reason}",
     "do what `chronik-agent bootstrap` says",
 );
-/// The majority is back.
+/// Notice that quorum is restored.
 pub(crate) const QUORUM_BACK: NoticeRow = row(
     EventName::QuorumBack,
     Level::INFO,
     "quorum is back after {lasted}: {alive} of {voters} voters are alive",
     "",
 );
-/// Another decision.
+/// Notice that the decision for the local server changed.
 pub(crate) const DECISION: NoticeRow =
     row(EventName::Decision, Level::INFO, "the server is told `{decision}`{cluster}", "");
-/// Two clusters, or two nodes with one id.
+/// Notice of a conflict, such as split brain or a duplicate node id.
 pub(crate) const CONFLICT: NoticeRow = row(EventName::Conflict, Level::ERROR, "{reason}", "{remedy}");
-/// A provider that stays down.
+/// Notice that a seed provider keeps failing.
 pub(crate) const PROVIDER_FAILED: NoticeRow = row(
     EventName::ProviderFailed,
     Level::WARN,
     "provider {provider} has failed {failures} times in a row, and the {known} seeds it gave before are used: {reason}",
     "mend that; it is asked again by itself, and at once on `systemctl reload chronik-agent`",
 );
-/// A provider that answers again.
+/// Notice that a seed provider has recovered.
 pub(crate) const PROVIDER_BACK: NoticeRow =
     row(EventName::ProviderBack, Level::INFO, "provider {provider} answers again after {lasted}", "");
 
-/// Every notice, in the order of the page.
+/// All notice templates, in the order in which the documentation lists them.
 pub const NOTICES: &[NoticeRow] = &[
     QUORUM_LOST,
     QUORUM_SILENT,
@@ -188,57 +188,58 @@ pub const NOTICES: &[NoticeRow] = &[
     DECISION,
 ];
 
-/// Somebody whom a notice is about.
+/// A member or voter that a notice is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subject {
-    /// Its id, if it is known.
+    /// The node id, if known.
     pub id: Option<NodeId>,
-    /// Its name for people, or another label.
+    /// The node name, or another human-readable label.
     pub name: String,
-    /// Address of its gossip, if it is a member.
+    /// The gossip address, if the subject is a gossip member.
     pub addr: Option<SocketAddr>,
-    /// Its state, if it is a member.
+    /// The member status, if the subject is a gossip member.
     pub status: Option<MemberStatus>,
-    /// Words on why its vote is missing, if its agent has not simply failed.
+    /// The reason why this voter is unavailable; empty if its agent simply failed.
     pub remark: &'static str,
 }
 
-/// The voters at the time of a notice.
+/// The voter counts at the time of a notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tally {
-    /// All.
+    /// Total number of voters.
     pub voters: usize,
-    /// Those that are alive.
+    /// Number of live voters.
     pub alive: usize,
-    /// Those that must be.
+    /// Number of voters required for quorum.
     pub required: usize,
 }
 
-/// One event, as operators and scripts are told of it.
+/// One event, as reported to operators and scripts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
-    /// Its number in this start of the agent, from 1.
+    /// Sequence number, counted from 1 since the agent started.
     pub number: u64,
-    /// Its kind.
+    /// The event type.
     pub event: EventName,
-    /// The level of its line in the log.
+    /// The log level.
     pub level: Level,
-    /// Time at which it is told.
+    /// Time at which the notice was issued.
     pub at: Instant,
-    /// Time from which on it is so.
+    /// Time at which the reported condition began.
     pub since: Instant,
-    /// Those whom it is about.
+    /// The members or voters that the notice is about.
     pub subjects: Vec<Subject>,
-    /// The voters, if it is about them.
+    /// The voter counts, if the notice concerns quorum.
     pub tally: Option<Tally>,
-    /// The case, in words.
+    /// The message that describes what happened.
     pub sentence: String,
-    /// The remedy; empty if there is nothing to do.
+    /// The suggested fix; empty if no action is needed.
     pub remedy: String,
 }
 
 impl Notice {
-    /// A notice of this row, without a number. `more` are the values of names in its texts beside those of subjects and tally.
+    /// Creates an unnumbered notice from a template. `more` supplies values for the placeholders that `subjects` and
+    /// `tally` do not fill.
     pub(crate) fn new(
         row: &NoticeRow,
         (at, since): (Instant, Instant),
@@ -262,7 +263,7 @@ impl Notice {
         Self { number: 0, event: row.event, level: row.level, at, since, subjects, tally, sentence, remedy }
     }
 
-    /// The line: what is the case, and what to do about it.
+    /// Returns the message, followed by the suggested fix if there is one.
     pub fn line(&self) -> String {
         match self.remedy.as_str() {
             "" => self.sentence.clone(),
@@ -270,7 +271,7 @@ impl Notice {
         }
     }
 
-    /// Writes the line to the log; `since` is the time of day from which on it is so.
+    /// Logs the notice. `since` is the formatted wall-clock time at which the condition began.
     pub(crate) fn log(&self, since: &str) {
         let (event, line) = (self.event.word(), self.line());
         let who = names(self.subjects.iter().map(|subject| subject.name.clone()));
@@ -290,7 +291,7 @@ impl Notice {
     }
 }
 
-/// The text with the values in the places of their names. One pass, since a value may hold braces.
+/// Replaces the `{name}` placeholders in `text`. Uses a single pass, because a value may itself contain braces.
 fn filled(text: &str, values: &[(&str, String)]) -> String {
     let mut filled = String::with_capacity(text.len());
     let mut pieces = text.split('{');
@@ -318,36 +319,36 @@ fn names(all: impl Iterator<Item = String>) -> String {
 pub struct History {
     kept: VecDeque<Arc<Notice>>,
     last: u64,
-    /// Number of all notices of each event.
+    /// Total number of notices per event type.
     counts: BTreeMap<EventName, u64>,
-    /// Time from which on there is no majority, as it was told.
+    /// Start of the current loss of quorum, as reported in its notice.
     lost: Option<Instant>,
-    /// Time for which there was none before.
+    /// Total duration of earlier losses of quorum.
     away: Duration,
 }
 
 impl History {
-    /// Number of the last notice; 0 if there was none.
+    /// Returns the sequence number of the latest notice, or 0 if there has been none.
     pub fn last(&self) -> u64 {
         self.last
     }
 
-    /// Number of the notices of an event since the start.
+    /// Returns the number of notices of this event type since the agent started.
     pub fn count(&self, event: EventName) -> u64 {
         self.counts.get(&event).copied().unwrap_or_default()
     }
 
-    /// Time for which there was no majority, all in all.
+    /// Returns the total time spent without quorum, including any current outage.
     pub fn quorum_away(&self, now: Instant) -> Duration {
         self.away + self.lost.map_or(Duration::ZERO, |lost| now.saturating_duration_since(lost))
     }
 
-    /// The notices after the one with this number, as far as they are kept.
+    /// Returns the retained notices whose sequence number is greater than `number`.
     pub fn after(&self, number: u64) -> impl Iterator<Item = &Arc<Notice>> {
         self.kept.iter().filter(move |notice| notice.number > number)
     }
 
-    /// Numbers a notice and keeps it.
+    /// Assigns the next sequence number to a notice and stores it, dropping the oldest one if the history is full.
     pub(crate) fn add(&mut self, notice: Notice) {
         self.last += 1;
         *self.counts.entry(notice.event).or_default() += 1;

@@ -1,5 +1,5 @@
-//! The one immutable value that readers see. The agent publishes a new one after every change; HTTP, the library's
-//! callers and the retry-join pace read it and never ask the agent anything.
+//! Defines the immutable snapshot of the agent's state. The agent publishes a new one after every change. The HTTP API,
+//! library callers and the retry-join loop read it instead of querying the event loop.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +23,8 @@ use crate::{
 pub use crate::compat::snapshot::*;
 pub use crate::{counters::Counters, wire::Secrecy};
 
-/// The agent version of each member that reports one. It is published beside [`Snapshot`], which cannot gain fields.
+/// The agent version of each member that reports one. Published separately from [`Snapshot`], a public struct that
+/// cannot gain fields.
 pub(crate) type Versions = BTreeMap<NodeId, Arc<str>>;
 
 /// The state of the agent at one moment.
@@ -31,36 +32,36 @@ pub(crate) type Versions = BTreeMap<NodeId, Arc<str>>;
 pub struct Snapshot {
     /// Facts that do not change while the agent runs.
     pub about: Arc<About>,
-    /// The members.
+    /// The gossip members.
     pub membership: Arc<Membership>,
-    /// The quorum among them.
+    /// The quorum status of the cluster.
     pub quorum: Arc<Quorum>,
-    /// The decision for the server, and the cluster as it is known here.
+    /// The bootstrap status: the decision for the local server, and this node's view of the cluster.
     pub founding: Arc<Status>,
-    /// The last answer of each provider.
+    /// The latest result from each seed provider.
     pub discovery: Arc<Discovery>,
-    /// The server beside the agent, if a driver asks it.
+    /// The observed state of the local server, if a driver polls it.
     pub server: Option<Arc<Seen>>,
     /// Counters for metrics and diagnosis.
     pub counters: Counters,
-    /// Bounds on what others may have of this agent, and their use.
+    /// Limits on the resources that peers may consume, and their current usage.
     pub budgets: Vec<Use>,
-    /// Writes of the record to the disk.
+    /// Statistics on writes of the node's persistent state.
     pub writes: Writes,
-    /// Notices that operators were given.
+    /// Recent notices for operators.
     pub notices: Arc<History>,
-    /// The encryption of gossip.
+    /// The gossip encryption status.
     pub encryption: Secrecy,
     /// True once this node has been in contact with another one.
     pub joined: bool,
-    /// True while the agent says goodbye.
+    /// True while the agent is leaving the cluster.
     pub leaving: bool,
-    /// The moment of this snapshot.
+    /// Time at which this snapshot was taken.
     pub taken: Instant,
 }
 
 impl Snapshot {
-    /// This node among the members.
+    /// Returns this node's own entry in the member list.
     pub fn myself(&self) -> Option<&Member> {
         self.membership.members.get(&self.about.id)
     }
@@ -71,41 +72,41 @@ impl Snapshot {
 pub struct About {
     /// This node's id.
     pub id: NodeId,
-    /// The number of this start; a later start has a larger one.
+    /// The start counter of this node; it increases with every restart.
     pub epoch: Epoch,
-    /// The cluster it belongs to.
+    /// The name of the cluster that this node belongs to.
     pub cluster: ClusterName,
-    /// The address of its gossip, as bound.
+    /// The address that the gossip sockets are bound to.
     pub bound: SocketAddr,
-    /// The address under which others reach it.
+    /// The gossip address advertised to other nodes.
     pub advertised: SocketAddr,
-    /// The reason for that address, a sentence.
+    /// A human-readable explanation of how the advertised address was chosen.
     pub advertised_because: String,
-    /// The directory of its records.
+    /// The path of the state directory.
     pub state_dir: String,
-    /// The protocol profile's name.
+    /// The name of the timing profile (`--profile`).
     pub profile: &'static str,
-    /// The moment of this start on both clocks; times in answers are computed from it.
+    /// The start time on the monotonic and wall clocks. Timestamps in API responses are derived from it.
     pub started: Clock,
 }
 
-/// One moment on both clocks, so that a monotonic instant can be shown as a time of day.
+/// Simultaneous readings of the monotonic and wall clocks, used to convert an `Instant` to a time of day.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
-    /// The moment on the monotonic clock, which the core counts by.
+    /// The monotonic clock reading. The core uses only this clock.
     pub instant: Instant,
-    /// That moment on the wall clock.
+    /// The wall clock reading.
     pub wall: SystemTime,
 }
 
 impl Clock {
-    /// Milliseconds since the Unix epoch; 0 if the wall clock is before it.
+    /// Returns the milliseconds since the Unix epoch, or 0 if the wall clock is earlier than that.
     pub fn unix_ms(&self) -> u64 {
         let since = self.wall.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// The wall-clock time at `instant`, limited to the years 1970 to 9999.
+    /// Returns the wall-clock time at `instant`, clamped to the years 1970 to 9999.
     pub fn wall_at(&self, instant: Instant) -> SystemTime {
         printable_time(match instant.checked_duration_since(self.instant) {
             Some(after) => self.wall + after,
@@ -121,49 +122,49 @@ pub(crate) fn printable_time(time: SystemTime) -> SystemTime {
     time.clamp(SystemTime::UNIX_EPOCH, SystemTime::UNIX_EPOCH + LATEST)
 }
 
-/// Writes of the record to the disk since the start.
+/// Statistics on writes of the node's persistent state since the agent started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Writes {
-    /// Number of those that have ended.
+    /// Number of finished writes, including failed ones.
     pub ended: u64,
-    /// Number of those that the disk refused.
+    /// Number of failed writes.
     pub failed: u64,
-    /// Time that they took in all.
+    /// Total time spent writing.
     pub took: Duration,
 }
 
-/// The last answers of the providers.
+/// The latest results from the seed providers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Discovery {
-    /// Grows with every change.
+    /// A version number that increases with every change.
     pub index: u64,
-    /// One a `--retry-join`, in the order given.
+    /// One report per `--retry-join`, in the order given.
     pub providers: Vec<ProviderReport>,
 }
 
-/// A provider's last answer, error and next attempt.
+/// The status of one seed provider: its latest result, latest error and next poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProviderReport {
-    /// As in `provider=NAME`.
+    /// The provider's name, as in `provider=NAME`.
     pub provider: &'static str,
-    /// The whole spec, secrets masked.
+    /// The full `--retry-join` value, with secrets masked.
     pub spec: String,
-    /// The last good answer; a failed poll keeps it.
+    /// The addresses from the last successful poll. A failed poll does not clear them.
     pub addrs: Vec<SocketAddr>,
-    /// The instances that have those addresses, as far as the provider knows instances.
+    /// Details of the instance at each address, if the provider supplies them.
     pub instances: BTreeMap<SocketAddr, Instance>,
-    /// The moment of that answer.
+    /// Time of the last successful poll.
     pub answered: Option<Instant>,
     /// Duration of the last poll.
     pub took: Option<Duration>,
-    /// Problems beside the addresses found.
+    /// Warnings that the provider returned along with the addresses.
     pub warnings: Vec<String>,
     /// The error of the last poll, if it failed.
     pub error: Option<String>,
-    /// Number of polls that have failed in a row.
+    /// Number of consecutive failed polls.
     pub failures: u32,
     /// Number of polls so far.
     pub polls: u64,
-    /// The moment of the next poll.
+    /// Time of the next poll.
     pub next: Option<Instant>,
 }

@@ -1,4 +1,4 @@
-//! The addresses of a configuration: where the agent gossips, what it gives to others, and where its API listens.
+//! Defines the address settings: the gossip ports, the advertised address, server endpoints and API listeners.
 
 use std::{
     fmt,
@@ -10,17 +10,17 @@ use ipnet::IpNet;
 
 use crate::node::EndpointName;
 
-/// Gossip port unless another is given, UDP and TCP.
+/// Default gossip port, for both UDP and TCP.
 pub const DEFAULT_GOSSIP_PORT: u16 = 7946;
-/// Port of the local API unless another is given.
+/// Default port of the local HTTP API.
 pub const DEFAULT_HTTP_PORT: u16 = 7947;
 
-/// One `--endpoint`.
+/// A parsed `--endpoint` value: a named address of the local server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndpointFlag {
-    /// Its name.
+    /// The endpoint's name, such as `raft`.
     pub name: EndpointName,
-    /// The host, as written; the advertised address if left out.
+    /// The host, as written. `None` means the advertised address.
     pub host: Option<String>,
     /// The port.
     pub port: u16,
@@ -29,7 +29,7 @@ pub struct EndpointFlag {
 /// The value of `--advertise`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Advertise {
-    /// An address, with the bound port unless one is given.
+    /// An explicit IP address. The port defaults to the bound port.
     Addr(IpAddr, Option<u16>),
     /// The first address of an interface.
     Interface(String, Option<u16>),
@@ -37,17 +37,17 @@ pub enum Advertise {
     Network(IpNet, Option<u16>),
 }
 
-/// A place where the local API listens.
+/// An address on which the local HTTP API listens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HttpAddr {
-    /// TCP.
+    /// A TCP address.
     Tcp(SocketAddr),
     /// A unix socket.
     Unix(PathBuf),
 }
 
 impl HttpAddr {
-    /// True if other hosts can reach it.
+    /// Returns true if other hosts can reach this address.
     pub fn is_exposed(&self) -> bool {
         match self {
             Self::Tcp(addr) => !addr.ip().to_canonical().is_loopback(),

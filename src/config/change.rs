@@ -1,17 +1,17 @@
-//! One change of the configuration of a running agent.
+//! Describes a change to the configuration of a running agent.
 
 use std::fmt;
 
-/// One flag whose value is another one than before.
+/// A flag whose value has changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     /// The flag, without dashes.
     pub flag: &'static str,
-    /// The value so far, as texts that would set it; none if it was unset. Secrets are masked.
+    /// The old value in command-line syntax, with secrets masked; empty if it was unset.
     pub was: Vec<String>,
-    /// The new one.
+    /// The new value, in the same form as the old one.
     pub now: Vec<String>,
-    /// True if the agent has to be started anew for it.
+    /// True if the change takes effect only after a restart.
     pub waits: bool,
 }
 

@@ -1,24 +1,24 @@
-//! The settings that are one of a few words.
+//! Defines the settings that take one of a fixed set of values.
 
 use crate::choice::Choice;
 
-/// The form of log lines.
+/// The log output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Protocol timing.
+/// A preset of protocol timings for a type of network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Profile {
-    /// One host: loopback or containers side by side.
+    /// A single host: loopback, or containers on the same machine.
     Local,
     /// One data centre.
     Lan,
-    /// Several.
+    /// Several data centres.
     Wan,
 }
 

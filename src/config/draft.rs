@@ -1,4 +1,4 @@
-//! A configuration in the making.
+//! Defines the parsed settings from which a `Config` is built.
 
 use std::{net::SocketAddr, num::NonZeroU16, path::PathBuf};
 
@@ -19,7 +19,7 @@ use crate::{
     servers::{ServerFlag, TlsFiles},
 };
 
-/// The values of all flags, one field each. Every value is valid by itself; `Config::new` checks that they go together.
+/// The parsed value of every flag. Each value is valid on its own; `Config::new` checks that they are consistent.
 ///
 /// ```
 /// use chronik_agent::config::{Config, Draft, Host};
@@ -30,65 +30,66 @@ use crate::{
 /// ```
 #[derive(Debug, Clone)]
 pub struct Draft {
-    /// `--retry-join`, in the order given.
+    /// `--retry-join`: the seed providers, in the order given.
     pub retry_join: Vec<Spec>,
-    /// `--join`.
+    /// `--join`: static seed addresses.
     pub join: Vec<SocketAddr>,
-    /// `--bootstrap-expect`.
+    /// `--bootstrap-expect`: the number of servers that bootstrap the cluster.
     pub bootstrap_expect: Option<NonZeroU16>,
-    /// `--founders`: exactly these bootstrap the cluster.
+    /// `--founders`: the exact set of nodes that bootstrap the cluster.
     pub founders: Option<NamedFounders>,
-    /// `--cluster-id`.
+    /// `--cluster-id`: join only the cluster with this id.
     pub cluster_id: Option<ClusterId>,
-    /// `--join-only`.
+    /// `--join-only`: never bootstrap a cluster.
     pub join_only: bool,
-    /// `--seed-gate`.
+    /// `--seed-gate`: whether an unresponsive seed blocks bootstrap temporarily or indefinitely.
     pub seed_gate: SeedGate,
-    /// `--role`.
+    /// `--role`: server or observer.
     pub role: Role,
-    /// `--cluster`.
+    /// `--cluster`: the cluster name.
     pub cluster: ClusterName,
-    /// `--node-name`; `None` takes the host's name.
+    /// `--node-name`; `None` means the hostname.
     pub node_name: Option<NodeName>,
-    /// `--endpoint NAME=[HOST]:PORT`; without a host the advertised one is published.
+    /// `--endpoint NAME=[HOST]:PORT`: the local server's addresses. The host defaults to the advertised address.
     pub endpoints: Vec<EndpointFlag>,
-    /// `--server`: the server beside this agent, which it asks itself.
+    /// `--server`: the kind and URL of the local server, which the agent then polls.
     pub server: Option<ServerFlag>,
     /// `--server-ca-file`, `--server-cert-file`, `--server-key-file` and `--server-secret-file`.
     pub server_tls: TlsFiles,
-    /// `--voters`; `None` keeps all, or as many as bootstrap.
+    /// `--voters`: the maximum number of voters. `None` means all servers, or the number of founders if the server does
+    /// not support non-voting members.
     pub voters: Option<VoterCount>,
-    /// `--replace-failed`; `None` takes what fits the server.
+    /// `--replace-failed`; `None` means the default for the kind of server.
     pub replace_failed: Option<ReplaceFailed>,
-    /// `--reap-failed`.
+    /// `--reap-failed`: how long a failed member stays in the member list.
     pub reap_failed: ReapAfter,
-    /// `--reap-left`.
+    /// `--reap-left`: how long a member that has left stays in the member list.
     pub reap_left: ReapAfter,
-    /// `--tag`.
+    /// `--tag`: free-form metadata shared with other nodes.
     pub tags: Tags,
-    /// `--bind`.
+    /// `--bind`: the gossip listen address.
     pub bind: SocketAddr,
-    /// `--advertise`; `None` has the address worked out.
+    /// `--advertise`; `None` means that the address is chosen automatically.
     pub advertise: Option<Advertise>,
-    /// `--http`.
+    /// `--http`: the listen addresses of the local API.
     pub http: Vec<HttpAddr>,
-    /// `--http-allow-host`, in lower case.
+    /// `--http-allow-host`: additional host names that the API accepts, in lower case.
     pub http_allow_hosts: Vec<String>,
     /// `--http-token-file`.
     pub http_token_file: Option<PathBuf>,
-    /// `--state-dir`; `None` takes the usual place on this host.
+    /// `--state-dir`; `None` means the default location on this host.
     pub state_dir: Option<PathBuf>,
     /// `--encrypt-key-file`.
     pub encrypt_key_file: Option<PathBuf>,
     /// `--require-encryption`.
     pub require_encryption: bool,
-    /// `--profile`.
+    /// `--profile`: the protocol timing preset.
     pub profile: Profile,
     /// `--log-format`.
     pub log_format: LogFormat,
     /// `--log-level`.
     pub log_level: Targets,
-    /// `--on`.
+    /// `--on`: commands to run on events.
     pub reactions: Vec<Reaction>,
 }
 

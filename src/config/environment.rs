@@ -1,5 +1,5 @@
-//! Environment variables that have the agent's prefix but set nothing. They cause a warning, or an error if they look like a typo
-//! that would leave the agent unprotected.
+//! Detects environment variables that have the agent's prefix but match no flag. They cause a warning, or an error if
+//! they look like a typo that would leave the agent unprotected.
 
 use super::{
     error::ConfigError,
@@ -9,10 +9,10 @@ use super::{
 };
 
 const PREFIX: &str = "CHRONIK_AGENT_";
-/// Number of wrong, missing or extra letters that still counts as a typo.
+/// Maximum edit distance that still counts as a typo.
 const SLIP: usize = 2;
 
-/// Rejects a variable that resembles the one of a setting which it is unsafe to miss.
+/// Rejects an unknown variable that looks like a typo of a safety-critical setting.
 pub(super) fn check(variables: &[String], options: &Options) -> Result<(), ConfigError> {
     let flags = FLAGS.iter().map(|flag| flag.name).chain(["config"]);
     let critical: Vec<_> = flags.filter(|flag| is_unsafe_to_miss(flag, options)).map(variable).collect();
@@ -39,14 +39,14 @@ fn is_unsafe_to_miss(flag: &str, options: &Options) -> bool {
     }
 }
 
-/// The known variable that `name` may be a typo of.
+/// Returns the known variable that `name` may be a typo of.
 pub(super) fn similar(name: &str) -> Option<String> {
     let name = name.to_uppercase().replace('-', "_");
     let distances = known().into_iter().map(|known| (distance(&name, &known), known));
     distances.min().filter(|(distance, _)| *distance <= SLIP).map(|(_, known)| known)
 }
 
-/// The variables with our prefix that set nothing and are not known to be of another origin.
+/// Returns the variables that have the agent's prefix but match no flag, except those set by Kubernetes or Docker.
 pub(super) fn unknown(variables: &[String]) -> impl Iterator<Item = &str> {
     let known = known();
     let is_unknown = move |name: &&str| {
@@ -57,7 +57,7 @@ pub(super) fn unknown(variables: &[String]) -> impl Iterator<Item = &str> {
     variables.iter().map(String::as_str).filter(is_unknown)
 }
 
-/// The Levenshtein distance.
+/// Returns the Levenshtein distance between two strings.
 fn distance(word: &str, known: &str) -> usize {
     let (word, known): (Vec<_>, Vec<_>) = (word.chars().collect(), known.chars().collect());
     let mut row: Vec<usize> = (0..=known.len()).collect();
@@ -76,8 +76,8 @@ fn known() -> Vec<String> {
     FLAGS.iter().map(Flag::variable).chain([variable("config")]).collect()
 }
 
-/// True for the variables that Kubernetes and Docker set in every container beside a service named `chronik-agent`:
-/// `SERVICE_HOST`, `SERVICE_PORT…`, `PORT`, `PORT_7946_TCP…`. None of the flags begins like that.
+/// Returns true for the service link variables that Kubernetes and Docker set if a service is named `chronik-agent`:
+/// `SERVICE_HOST`, `SERVICE_PORT…`, `PORT`, `PORT_7946_TCP…`. No flag starts with these names.
 fn is_service_link(rest: &str) -> bool {
     let begins = |prefix: &str| rest == prefix || rest.starts_with(&format!("{prefix}_"));
     begins("SERVICE_HOST") || begins("SERVICE_PORT") || begins("PORT")

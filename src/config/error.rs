@@ -1,55 +1,54 @@
-//! Errors of the configuration: each names flag, value and remedy.
+//! Defines configuration errors. Each message names the flag, the value and a fix.
 
 use chronik_providers::SpecError;
 
-/// A mistake in the configuration, and what to do about it.
+/// An invalid configuration, with a suggested fix.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// The file cannot be read or is no such TOML.
+    /// The config file cannot be read, or its TOML is invalid.
     #[error("--config {path}: {problem}")]
     File {
-        /// The file.
+        /// The path of the config file.
         path: String,
-        /// The problem.
+        /// A description of the problem.
         problem: String,
     },
-    /// The file has a key that is no flag.
+    /// The config file has a key that matches no flag.
     #[error("{path}: unknown key `{key}`: {remedy}")]
     UnknownKey {
-        /// The file.
+        /// The path of the config file.
         path: String,
-        /// The key.
+        /// The unknown key.
         key: String,
-        /// The key that may be meant, or all that there are.
+        /// A hint: the closest valid key, or the list of all valid keys.
         remedy: String,
     },
-    /// The environment has variables with the prefix of ours that set nothing, and look like some that would: each with the
-    /// one that may be meant.
+    /// Environment variables look like typos of safety-critical settings. Holds each name with its likely correction.
     #[error("the environment sets nothing by {0}: correct or unset them")]
     UnknownVariables(String),
-    /// A value is none that its flag takes.
+    /// A flag has an invalid value.
     #[error("--{flag} {value:?}{origin} {problem}")]
     Value {
         /// The flag, without dashes.
         flag: &'static str,
         /// The value, as written.
         value: String,
-        /// Its source in brackets, unless that is the command line.
+        /// The value's source in parentheses; empty for the command line.
         origin: String,
-        /// The problem and what to write instead; continues the sentence.
+        /// The problem and a fix, phrased to follow the value in the error message.
         problem: String,
     },
-    /// A spec is wrong. It may hold secrets, so that its place stands for it.
+    /// A `--retry-join` spec is invalid. It is identified by position, because its text may contain secrets.
     #[error("--retry-join number {number}{origin}: {error}")]
     Spec {
-        /// Its place among the specs, from 1.
+        /// The spec's position, counted from 1.
         number: usize,
-        /// Its source in brackets, unless that is the command line.
+        /// The spec's source in parentheses; empty for the command line.
         origin: String,
-        /// The problem, and the remedy.
+        /// The problem and a suggested fix.
         error: SpecError,
     },
-    /// Two values do not go together, or one that is needed is missing.
+    /// Two settings conflict, or a required setting is missing.
     #[error("{0}")]
     Together(String),
 }

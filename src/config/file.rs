@@ -1,4 +1,4 @@
-//! The TOML file of `--config`: its keys are the names of the flags.
+//! Parses the TOML file given by `--config`. Its keys are the flag names.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -17,19 +17,19 @@ use super::{
     flags::{FLAGS, named},
 };
 
-/// Size limit of the file. The longest seed list that is accepted takes a quarter of it.
+/// Size limit of the config file. The longest accepted seed list takes a quarter of it.
 const LIMIT: usize = 256 << 10;
 /// Length limit of a key in a message.
 const KEY_SHOWN: usize = 80;
-/// Number of warnings that are kept.
+/// Maximum number of warnings kept.
 const MAX_WARNINGS: usize = 16;
-/// Explains the error for any other table.
+/// Hint for the error about an unexpected TOML table.
 const TABLES: &str = "settings belong at the top level, and only `tag` and `endpoint` are tables";
 
-/// The content of the file.
+/// The parsed config file.
 #[derive(Debug, Default)]
 pub(super) struct Parsed {
-    /// The values by flag. A list stands for a repeated flag, a table for its `KEY=VALUE` pairs.
+    /// The values by flag name. A TOML array represents a repeated flag, and a table represents `KEY=VALUE` pairs.
     pub(super) values: BTreeMap<&'static str, Vec<String>>,
     /// Probable mistakes that are not errors.
     pub(super) warnings: Vec<String>,
@@ -108,7 +108,7 @@ fn unknown(path: &Path, key: &str, value: &DeValue<'_>) -> ConfigError {
     ConfigError::UnknownKey { path: path.display().to_string(), key, remedy }
 }
 
-/// Converts TOML values to the texts that the flags take.
+/// A converter from TOML values to the strings that the flags accept.
 struct Parser<'a> {
     path: &'a Path,
     source: &'a str,
@@ -197,7 +197,8 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// The text of a single value. Floats and dates keep their spelling, so that version `1.10` does not become `1.1`.
+    /// Returns a scalar value as a string. Floats and dates keep their spelling, so that version `1.10` does not become
+    /// `1.1`.
     fn scalar(&self, value: &Spanned<DeValue<'_>>) -> Option<String> {
         let written = || self.source[value.span()].to_owned();
         match value.get_ref() {

@@ -1,4 +1,4 @@
-//! The type of a flag, and of the texts that are given for one.
+//! Defines the types that describe a flag and the raw values given for it.
 
 use std::path::PathBuf;
 
@@ -9,70 +9,72 @@ use super::{draft::Draft, error::ConfigError};
 /// Length limit of a value, and of the problem with it, in an error message.
 const SHOWN_MAX: usize = 400;
 
-/// One setting of the agent: it knows its name, its help, and how to set and to show its value.
+/// The definition of one setting: its name, its help text, and functions to parse and display its value.
 #[derive(Debug)]
 pub struct Flag {
     /// The name on the command line, without the dashes, and the key in the file.
     pub name: &'static str,
-    /// The values that it takes.
+    /// The number and form of the values that the flag accepts.
     pub(super) takes: Takes,
     /// The help text, without the default.
     pub(super) help: &'static str,
-    /// Words for the default. Without them the default is the value in `Draft::default()`, if there is one.
+    /// A description of the default for the help text. If `None`, the value in `Draft::default()` is shown, if any.
     pub(super) default: Option<&'static str>,
-    /// Sets the value from its texts.
+    /// A function that parses the raw values and stores the result in the draft.
     pub(super) set: fn(&mut Draft, &Given) -> Result<(), ConfigError>,
-    /// Shows the value as texts that would set it; none if it is unset. Secrets are masked.
+    /// A function that formats the value in command-line syntax, with secrets masked. Its result is empty if the flag
+    /// is unset.
     pub(super) show: fn(&Draft) -> Vec<String>,
 }
 
-/// The values that a flag takes, each with its placeholder in the help text.
+/// The number and form of a flag's values, with the placeholder shown in the help text.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Takes {
     /// `true` or `false`; on the command line the value may be left out.
     Switch,
-    /// One.
+    /// A single value.
     One(&'static str),
-    /// Several.
+    /// A list of values.
     Many(&'static str, Split),
-    /// Several `KEY=VALUE` pairs; the file may also have them as a table.
+    /// A list of `KEY=VALUE` pairs, which may also be a table in the config file.
     Pairs(&'static str, Split),
 }
 
-/// The separator of several values in one text.
+/// The separator between multiple values in one string.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Split {
     /// A comma, on the command line and in the environment.
     Comma,
-    /// This character outside of quotes, in the environment alone: on the command line the flag is repeated, because
-    /// its values may hold any character.
+    /// The given character, outside quotes and only in the environment variable. On the command line the flag is
+    /// repeated instead, because its values may contain any character.
     InVariable(char),
 }
 
 impl Flag {
-    /// The environment variable.
+    /// Returns the name of this flag's environment variable.
     pub fn variable(&self) -> String {
         variable(self.name)
     }
 
-    /// The value that holds if the flag is not given, as text; `None` if there is nothing to say.
+    /// Returns the default as shown in the help text, or `None` if there is none to show.
     pub fn default(&self) -> Option<String> {
         let value = || Some(self.show(&Draft::default()).join(",")).filter(|value| !value.is_empty());
         self.default.map(str::to_owned).or_else(value)
     }
 
-    /// The value in `draft`, as texts that would set it; none if it is unset. Secrets are masked.
+    /// Formats this flag's value in `draft` in command-line syntax, with secrets masked. The result is empty if the
+    /// flag is unset.
     pub fn show(&self, draft: &Draft) -> Vec<String> {
         (self.show)(draft)
     }
 
-    /// True if these are valid values for the flag.
+    /// Returns true if `values` are valid for this flag.
     pub(super) fn accepts(&self, values: &[String]) -> bool {
         let given = Given { flag: self.name, values: values.to_vec(), origin: Origin::Flag };
         (self.set)(&mut Draft::default(), &given).is_ok()
     }
 
-    /// The placeholder of the value in the help text.
+    /// Returns the value's placeholder in the help text.
     pub(super) fn value_name(&self) -> &'static str {
         match self.takes {
             Takes::Switch => "true|false",
@@ -80,7 +82,7 @@ impl Flag {
         }
     }
 
-    /// The help text.
+    /// Returns the help text, including the default.
     pub(super) fn help(&self) -> String {
         match self.default() {
             Some(default) => format!("{} [default: {default}]", self.help),
@@ -89,7 +91,7 @@ impl Flag {
     }
 }
 
-/// The environment variable of the flag `name`.
+/// Returns the name of the environment variable for the flag `name`.
 pub fn variable(name: &str) -> String {
     format!("CHRONIK_AGENT_{}", name.replace('-', "_").to_uppercase())
 }
@@ -101,23 +103,23 @@ pub enum Origin {
     Flag,
     /// The flag's environment variable.
     Environment,
-    /// This file.
+    /// The config file at this path.
     File(PathBuf),
 }
 
-/// The texts given for one flag, all from one source.
+/// The raw values given for one flag, all from the same source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Given {
     /// The flag's name.
     pub(super) flag: &'static str,
-    /// The texts, as written.
+    /// The values, as written.
     pub values: Vec<String>,
-    /// Their source.
+    /// The source of the values.
     pub origin: Origin,
 }
 
 impl Given {
-    /// Puts the value in `place`.
+    /// Parses a single value and stores it in `place`.
     pub(super) fn one<T>(
         &self,
         place: &mut T,
@@ -127,7 +129,7 @@ impl Given {
         Ok(())
     }
 
-    /// Puts the value in a `place` that may be empty.
+    /// Parses a single value and stores it in the optional setting `place`.
     pub(super) fn some<T>(
         &self,
         place: &mut Option<T>,
@@ -136,7 +138,7 @@ impl Given {
         self.one(place, |text| parse(text).map(Some))
     }
 
-    /// Puts the values in `place`. An empty list, which a file may have, leaves the default there.
+    /// Parses all values and stores them in `place`. An empty list, which the config file allows, keeps the default.
     pub(super) fn many<T>(
         &self,
         place: &mut Vec<T>,
@@ -149,7 +151,7 @@ impl Given {
         Ok(())
     }
 
-    /// The values, each checked.
+    /// Parses all values, and fails at the first invalid one.
     pub(super) fn all<T>(&self, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, ConfigError> {
         let parsed = self.values.iter().map(|value| {
             let parsed = parse(value).or_else(|problem| parse_leniently(value, &parse).ok_or(problem));
@@ -163,7 +165,7 @@ impl Given {
         parsed.collect()
     }
 
-    /// The source in brackets, unless that is the command line.
+    /// Returns a ` (from SOURCE)` suffix for error messages, or an empty string for the command line.
     pub(super) fn origin(&self) -> String {
         match &self.origin {
             Origin::Flag => String::new(),
@@ -171,7 +173,7 @@ impl Given {
         }
     }
 
-    /// The source in words.
+    /// Returns a human-readable name for the source of the values.
     pub(super) fn source(&self) -> String {
         match &self.origin {
             Origin::Flag => "the command line".to_owned(),

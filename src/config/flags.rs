@@ -1,5 +1,5 @@
-//! The one table of flags. The command line, the environment variables, the keys of the file, the help text and the
-//! configuration are all made from it, so that they cannot drift apart.
+//! Defines the table of all flags. The command line, environment variables, config file keys, help text and
+//! configuration are all derived from it, so they cannot drift apart.
 
 use std::collections::BTreeSet;
 
@@ -312,7 +312,7 @@ pub const FLAGS: &[Flag] = &[
     },
 ];
 
-/// The words that a flag takes, if they are a few.
+/// Returns the values that a flag accepts, or an empty list if they are not a fixed set.
 pub fn words(name: &str) -> Vec<&'static str> {
     fn all<T: Choice>() -> Vec<&'static str> {
         T::ALL.iter().map(|choice| choice.word()).collect()
@@ -342,14 +342,14 @@ const HEADINGS: [(&str, &str); 8] = [
     ("on", "Events"),
 ];
 
-/// The heading over a flag in the help text.
+/// Returns the help heading under which a flag appears.
 pub(super) fn heading(name: &str) -> &'static str {
     let place = |name: &str| FLAGS.iter().position(|flag| flag.name == name);
     let above = HEADINGS.iter().rev().find(|(first, _)| place(first) <= place(name));
     above.map_or("Running the agent", |(_, heading)| heading)
 }
 
-/// The flag of that name.
+/// Looks up a flag by name.
 pub(super) fn named(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
 }
@@ -358,7 +358,7 @@ fn texts<T: ToString>(values: impl IntoIterator<Item = T>) -> Vec<String> {
     values.into_iter().map(|value| value.to_string()).collect()
 }
 
-/// Specs may hold secrets, so that an error shows the place of one and not its text.
+/// Parses the `--retry-join` specs. An error gives a spec's position instead of its text, which may contain secrets.
 fn set_retry_join(draft: &mut Draft, given: &Given) -> Result<(), ConfigError> {
     let spec = |(number, text): (usize, &String)| {
         Spec::parse(text).map_err(|error| ConfigError::Spec { number, origin: given.origin(), error })
@@ -402,7 +402,7 @@ mod tests {
 
     const ID: &str = "0191b3a0-0000-7000-8000-000000000001";
 
-    /// Texts for each flag, as it shows them.
+    /// Sample values for each flag, in the form in which the flag displays them.
     const SAMPLES: &[(&str, &[&str])] = &[
         ("retry-join", &["provider=static addrs=10.0.0.9", "provider=static addrs=a,b:1"]),
         ("join", &["10.0.0.1:7946", "[::1]:9"]),

@@ -1,4 +1,4 @@
-//! The values that a running agent takes over from a configuration that was read again; the others wait for a restart.
+//! Applies a reloaded configuration. Some settings take effect immediately; the rest need a restart.
 
 use super::{
     Config, admission, change::Change, draft::Draft, error::ConfigError, flags::FLAGS, replace_failed,
@@ -6,10 +6,11 @@ use super::{
 };
 
 impl Config {
-    /// This configuration with those values of `next` that change without a restart; and every difference between the two.
+    /// Returns this configuration with the reloadable settings taken from `next`, and a list of all differences between
+    /// the two.
     ///
     /// # Errors
-    /// They do not go together with the values that stay.
+    /// Fails if the new values conflict with settings that cannot change until a restart.
     pub fn follow(&self, next: &Self) -> Result<(Self, Vec<Change>), ConfigError> {
         let mut draft = self.draft.clone();
         draft.retry_join.clone_from(&next.draft.retry_join);
@@ -18,7 +19,7 @@ impl Config {
         draft.http_allow_hosts.clone_from(&next.draft.http_allow_hosts);
         draft.http_token_file.clone_from(&next.draft.http_token_file);
         draft.log_level.clone_from(&next.draft.log_level);
-        // The driver of a server knows it by its endpoints.
+        // A driver identifies the local server by its endpoints, so they are reloadable only without `--server`.
         if draft.server.is_none() && next.draft.server.is_none() {
             draft.endpoints.clone_from(&next.draft.endpoints);
         }
@@ -51,7 +52,7 @@ impl Config {
     }
 }
 
-/// True if the values of a flag differ in what is not shown of them, too.
+/// Returns true if a flag that can contain secrets differs between two drafts, comparing the masked parts too.
 fn has_other_secrets(flag: &str, one: &Draft, other: &Draft) -> bool {
     match flag {
         "retry-join" => one.retry_join != other.retry_join,

@@ -1,11 +1,11 @@
-//! The surroundings that some defaults depend on: the host's name, and the agent's user.
+//! Reads the host properties that some defaults depend on, such as the hostname and the agent's user.
 
 use std::path::PathBuf;
 
-/// The surroundings of the process, read once.
+/// The host and environment properties of this process, read once.
 #[derive(Debug, Clone, Default)]
 pub struct Host {
-    /// The host's name.
+    /// The hostname.
     pub name: String,
     /// True if the agent runs as root.
     pub is_root: bool,
@@ -13,12 +13,12 @@ pub struct Host {
     pub xdg_state_home: Option<PathBuf>,
     /// `$HOME`.
     pub home: Option<PathBuf>,
-    /// Names of the variables of the environment that are not empty.
+    /// Names of all non-empty environment variables.
     pub variables: Vec<String>,
 }
 
 impl Host {
-    /// The surroundings of this process.
+    /// Reads the properties of the current host and process.
     pub fn here() -> Self {
         let path = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
         Self {
@@ -33,7 +33,7 @@ impl Host {
         }
     }
 
-    /// The usual place of the records; none for a user without a home.
+    /// Returns the default state directory, or `None` for a non-root user with neither `$XDG_STATE_HOME` nor `$HOME`.
     pub(super) fn state_dir(&self) -> Option<PathBuf> {
         if self.is_root {
             return Some(PathBuf::from("/var/lib/chronik-agent"));

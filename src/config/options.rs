@@ -1,4 +1,4 @@
-//! Texts for flags, from the command line, the environment and a file; not yet checked.
+//! Collects raw, unvalidated flag values from the command line, the environment and the config file.
 
 use std::{
     collections::BTreeMap,
@@ -17,18 +17,18 @@ use super::{
     flags::{FLAGS, heading},
 };
 
-/// The texts given for each flag. The command line wins over the environment, both over the file.
+/// The raw values given for each flag. The command line overrides the environment, and both override the config file.
 #[derive(Clone, Default)]
 pub struct Options {
     given: BTreeMap<&'static str, Given>,
-    /// `--config`.
+    /// `--config`: the path of the config file.
     pub config: Option<PathBuf>,
-    /// `--check`.
+    /// `--check`: validate the configuration and exit.
     pub check: bool,
 }
 
 impl Options {
-    /// Sets every flag that is given, in the order of the table.
+    /// Parses every given flag into `draft`, in the order of the flag table.
     pub(super) fn set(&self, draft: &mut Draft) -> Result<(), ConfigError> {
         for flag in FLAGS {
             if let Some(given) = self.given.get(flag.name) {
@@ -43,12 +43,12 @@ impl Options {
         self.given.contains_key(flag) || (flag == "config" && self.config.is_some())
     }
 
-    /// Source of each value that is given.
+    /// Returns the source of each given value, by flag name.
     pub(super) fn origins(&self) -> BTreeMap<&'static str, String> {
         self.given.iter().map(|(flag, given)| (*flag, given.source())).collect()
     }
 
-    /// Adds the texts from the file at `path` for flags that are not given otherwise.
+    /// Adds the values from the config file at `path`, for flags that no other source sets.
     pub(super) fn add_from_file(&mut self, path: &Path, values: BTreeMap<&'static str, Vec<String>>) {
         for (flag, values) in values {
             let origin = Origin::File(path.to_owned());
@@ -76,7 +76,7 @@ impl Options {
     }
 }
 
-/// Values may hold secrets, so that only the names are shown.
+/// Prints only the flag names, because values may contain secrets.
 impl fmt::Debug for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.given.keys()).finish()
@@ -135,7 +135,7 @@ impl clap::FromArgMatches for Options {
         let given = FLAGS.iter().filter_map(|flag| Some((flag.name, given(flag, matches)?)));
         Ok(Self {
             given: given.collect(),
-            // Empty in the environment, it counts as unset like the others.
+            // An empty environment variable counts as unset, as for the other flags.
             config: matches
                 .get_one::<OsString>("config")
                 .filter(|path| {
@@ -152,7 +152,8 @@ impl clap::FromArgMatches for Options {
     }
 }
 
-/// The texts for one flag. An empty environment variable counts as unset: that is how `${NAME:-}` in a compose file ends.
+/// Returns the raw values for one flag. An empty environment variable counts as unset, because that is what `${NAME:-}`
+/// in a Compose file produces.
 fn given(flag: &Flag, matches: &ArgMatches) -> Option<Given> {
     let mut values: Vec<String> = matches.get_many::<String>(flag.name)?.cloned().collect();
     if matches.value_source(flag.name) != Some(ValueSource::EnvVariable) {

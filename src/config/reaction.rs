@@ -1,14 +1,14 @@
-//! `--on EVENT=CMD`: a command of the user's own on an event.
+//! Parses `--on EVENT=CMD`, which runs a user's command when an event occurs.
 
 use std::{fmt, str::FromStr};
 
 use super::value;
 use crate::notice::EventName;
 
-/// A command that is run on each event of one kind.
+/// An event hook: a command that runs on every event of one type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reaction {
-    /// The event.
+    /// The event type that triggers the command.
     pub event: EventName,
     /// The command, for `sh -c`.
     pub command: String,
@@ -25,7 +25,7 @@ impl FromStr for Reaction {
     }
 }
 
-/// The event and the program, without its arguments, which may hold secrets.
+/// Shows the event and the program, but not the arguments, which may contain secrets.
 impl fmt::Display for Reaction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (program, arguments) = self.command.trim().split_once(' ').unwrap_or((self.command.trim(), ""));

@@ -1,16 +1,17 @@
-//! The times after which a voter that is gone is replaced, and a member that is away is taken off the view.
+//! Parses the timeouts for replacing a failed voter and for removing a failed or departed member from the member list.
 
 use std::{fmt, str::FromStr, time::Duration};
 
 use crate::{gossip::REAPED_AFTER, servers::ServerFlag};
 
-/// The value of `--replace-failed`; none for `never`.
+/// The value of `--replace-failed`: how long a voter must be down before it is replaced. `None` means `never`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplaceFailed(pub Option<Duration>);
 
 impl ReplaceFailed {
-    /// The value where none is given: ten minutes, which is longer than a restart of a host, and short beside the time in which a
-    /// second one fails; never for a server that is missed.
+    /// Returns the default for a kind of server. It is ten minutes: longer than a reboot, but short compared with the
+    /// expected time until a second host fails. It is `never` for servers that hold data which no other server takes
+    /// over.
     pub(super) fn beside(server: Option<&ServerFlag>) -> Self {
         let is_missed = server.is_some_and(|server| server.kind().facts().is_missed);
         Self((!is_missed).then_some(Duration::from_secs(600)))
@@ -20,7 +21,7 @@ impl ReplaceFailed {
 impl FromStr for ReplaceFailed {
     type Err = String;
 
-    /// The error continues a sentence that begins with the value.
+    /// Parses a duration or `never`. The error text is phrased to follow the value in a message.
     fn from_str(text: &str) -> Result<Self, String> {
         if text == "never" {
             return Ok(Self(None));
@@ -45,9 +46,9 @@ impl fmt::Display for ReplaceFailed {
 pub struct ReapAfter(pub Duration);
 
 impl ReapAfter {
-    /// The others must have heard that the member is gone, and people must have seen it.
+    /// The minimum, which leaves time for other nodes and operators to notice that the member is gone.
     const SHORTEST: Duration = Duration::from_secs(10);
-    /// Beyond it times cannot be added up on every host.
+    /// The maximum. Longer durations could overflow time arithmetic on some hosts.
     const LONGEST: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 }
 
@@ -60,7 +61,7 @@ impl Default for ReapAfter {
 impl FromStr for ReapAfter {
     type Err = String;
 
-    /// The error continues a sentence that begins with the value.
+    /// Parses a duration and checks its range. The error text is phrased to follow the value in a message.
     fn from_str(text: &str) -> Result<Self, String> {
         let after = humantime::parse_duration(text).map_err(|_| "is no duration: write 24h, or 7days")?;
         if (Self::SHORTEST..=Self::LONGEST).contains(&after) {

@@ -1,4 +1,4 @@
-//! The rules by which values go together. Each message names the flags and the remedy.
+//! Checks that settings are consistent with each other. Each error names the flags and a fix.
 
 use std::{net::SocketAddr, num::NonZeroU16};
 
@@ -8,7 +8,7 @@ use crate::{
     servers::{ServerFlag, TlsFiles},
 };
 
-/// Checks all rules.
+/// Runs all consistency checks on the draft.
 pub(super) fn check(draft: &Draft) -> Result<(), ConfigError> {
     check_founders(draft)?;
     check_role(draft)?;
@@ -24,9 +24,9 @@ fn refused(message: impl Into<String>) -> Result<(), ConfigError> {
     Err(ConfigError::Together(message.into()))
 }
 
-/// Founders that are named must not be told to join only, because the others would wait for their votes. A count beside
-/// `--join-only` or `--cluster-id` is no mistake: it belongs to the cluster, and one configuration file may serve all
-/// servers, also those that are to join.
+/// Rejects `--founders` with a different `--bootstrap-expect`, or with `--join-only` or `--cluster-id`: the other
+/// founders would wait for this node's vote. `--bootstrap-expect` is allowed with those two flags, because it describes
+/// the cluster, and all servers may share one config file, including those that only join.
 fn check_founders(draft: &Draft) -> Result<(), ConfigError> {
     let Some(founders) = &draft.founders else { return Ok(()) };
     let named = founders.ids().len();
@@ -64,7 +64,7 @@ fn check_role(draft: &Draft) -> Result<(), ConfigError> {
     }
 }
 
-/// A cluster of one is bootstrapped at once, without a wait for any seed.
+/// Rejects `--bootstrap-expect 1` with seeds, because a single-server cluster bootstraps without waiting for any seed.
 fn check_single_server(draft: &Draft) -> Result<(), ConfigError> {
     let joins = draft.join_only || draft.cluster_id.is_some();
     let has_seeds = !draft.retry_join.is_empty() || !draft.join.is_empty();
@@ -96,7 +96,7 @@ fn check_endpoints(draft: &Draft) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// An observer stands beside no server whose members it could report.
+/// Checks `--server` and its TLS settings. An observer has no local server, so it cannot use `--server`.
 fn check_server(draft: &Draft) -> Result<(), ConfigError> {
     let TlsFiles { ca, cert, key, secret: _ } = &draft.server_tls;
     let is_secure = draft.server.as_ref().is_some_and(ServerFlag::is_secure);
@@ -128,7 +128,7 @@ fn check_encryption(draft: &Draft) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Gossip listens on TCP too. Port 0 is any free one, and never the same.
+/// Rejects an API address that collides with the gossip TCP port. Port 0 means any free port, so it never collides.
 fn check_ports(draft: &Draft) -> Result<(), ConfigError> {
     let bind = draft.bind;
     let overlaps = |addr: &SocketAddr| {
@@ -148,7 +148,7 @@ fn check_ports(draft: &Draft) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// An API that other hosts can reach must ask for a token.
+/// Requires a token if the API is reachable from other hosts.
 fn check_exposure(draft: &Draft) -> Result<(), ConfigError> {
     let exposed = draft.http.iter().find(|http| http.is_exposed());
     match (exposed, &draft.http_token_file) {

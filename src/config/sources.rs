@@ -1,5 +1,5 @@
-//! The sources of a configuration, which are read again while an agent runs: the command line, the environment, the file, and what
-//! operators have said since the start.
+//! Merges the configuration sources, at startup and on reload: the command line, the environment, the config file and
+//! overrides set by operators at run time.
 
 use std::{collections::BTreeMap, os::unix::fs::FileTypeExt as _, path::PathBuf};
 
@@ -11,17 +11,18 @@ use super::{
 };
 use crate::node::TagKey;
 
-/// The source of a value that was said to the running agent.
+/// The origin shown for a value that was overridden at run time.
 const SAID: &str = "said to the running agent";
-/// The word for the level of the log that the other sources give.
+/// The special log level that clears a run-time override and restores the configured level.
 const CONFIGURED: &str = "configured";
 
-/// Values that operators have said to the running agent: they win over all others, and end with its process.
+/// Overrides set by operators at run time. They take precedence over all other sources, and are lost when the process
+/// exits.
 #[derive(Debug, Clone, Default)]
 struct Said {
-    /// Tags: `None` takes away one that is given elsewhere.
+    /// Tag overrides. `None` removes a tag that another source sets.
     tags: BTreeMap<TagKey, Option<String>>,
-    /// `--log-level`.
+    /// The override of `--log-level`.
     log_level: Option<Targets>,
 }
 
@@ -44,31 +45,32 @@ impl Said {
     }
 }
 
-/// The sources of a configuration, as they were read last.
+/// All configuration sources, as last read.
 #[derive(Debug, Clone)]
 pub struct Sources {
-    /// The command line and the environment.
+    /// Options from the command line and the environment.
     given: Options,
-    /// Both, with the file.
+    /// Options from the command line and the environment, merged with the config file.
     read: Options,
-    /// Warnings about the file.
+    /// Warnings about the config file.
     warnings: Vec<String>,
     host: Host,
     said: Said,
 }
 
 impl Sources {
-    /// Reads the file that the command line or the environment names, if they name one.
+    /// Reads the config file, if the command line or the environment names one, and checks the environment for typos.
     ///
     /// # Errors
-    /// The first mistake, with flag, value and remedy.
+    /// Returns the first problem found, with a suggested fix.
     pub fn read(given: Options, host: Host) -> Result<Self, ConfigError> {
         let (read, warnings) = with_file(&given)?;
         environment::check(&host.variables, &read)?;
         Ok(Self { given, read, warnings, host, said: Said::default() })
     }
 
-    /// Probable mistakes that do not stop the agent: ignored variables, and keys that seem misplaced in the file.
+    /// Returns probable mistakes that do not stop the agent: ignored variables, and keys that seem misplaced in the
+    /// file.
     pub fn warnings(&self) -> Vec<String> {
         let variables = environment::unknown(&self.host.variables).map(|name| {
             let hint = environment::similar(name).map(|known| format!(" (did you mean `{known}`?)"));
@@ -80,10 +82,10 @@ impl Sources {
         variables.chain(self.warnings.iter().cloned()).collect()
     }
 
-    /// Reads the file again.
+    /// Reloads the config file.
     ///
     /// # Errors
-    /// The first mistake, with flag, value and remedy.
+    /// Fails if the file cannot be read or is invalid.
     pub fn reread(&self) -> Result<Self, ConfigError> {
         // A pipe is empty the second time, which would reset every setting.
         let metadata = config_path(&self.given)?.and_then(|path| path.metadata().ok());
@@ -97,10 +99,11 @@ impl Sources {
         Ok(Self { read, warnings, ..self.clone() })
     }
 
-    /// These sources, and over them tags and a level of the log; the word `configured` takes back what was said of that.
+    /// Returns a copy with run-time overrides for tags and the log level. The level `configured` clears the log level
+    /// override.
     ///
     /// # Errors
-    /// The level is none.
+    /// Fails if the log level is invalid.
     pub fn say(
         &self,
         tags: BTreeMap<TagKey, Option<String>>,
@@ -124,10 +127,10 @@ impl Sources {
         Ok(next)
     }
 
-    /// The configuration that they make together.
+    /// Merges the sources into a validated configuration.
     ///
     /// # Errors
-    /// The first mistake, with flag, value and remedy.
+    /// Returns the first invalid setting, with its flag, value and a suggested fix.
     pub fn config(&self) -> Result<Config, ConfigError> {
         let mut draft = Draft::default();
         self.read.set(&mut draft)?;
@@ -144,7 +147,7 @@ fn config_path(given: &Options) -> Result<Option<PathBuf>, ConfigError> {
         .map_err(|problem| ConfigError::File { path: path.display().to_string(), problem })
 }
 
-/// The options with the file's values added, and warnings about the file.
+/// Returns the options merged with the config file's values, and any warnings about the file.
 fn with_file(given: &Options) -> Result<(Options, Vec<String>), ConfigError> {
     let mut options = given.clone();
     let Some(path) = config_path(given)? else { return Ok((options, Vec::new())) };

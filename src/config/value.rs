@@ -1,4 +1,4 @@
-//! Parsers of the texts of flags. Each error is one line: what is wrong and what to write instead.
+//! Parses flag values. Each error is one line that says what is wrong and what to write instead.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -20,12 +20,12 @@ use crate::{
     node::{InvalidName, TagKey, check_endpoint, check_tag_value},
 };
 
-/// Parses `ADDR[:PORT]`, in which an IPv6 address with a port stands in brackets. The port may be 0.
+/// Parses `ADDR[:PORT]`. An IPv6 address with a port must be in brackets. The port may be 0.
 fn addr_and_port(text: &str) -> Option<(IpAddr, Option<u16>)> {
     match text.parse() {
         Ok(Address { host: Host::Ip(ip), port }) => Some((ip, port.map(NonZeroU16::get))),
         Ok(Address { host: Host::Name(_), .. }) => None,
-        // No address that others dial has port 0, but `--bind` takes it for any free port.
+        // `Address` rejects port 0, which cannot be dialled, but `--bind` accepts it to mean any free port.
         Err(_) => {
             let addr = text.parse().ok().filter(|addr: &SocketAddr| addr.port() == 0)?;
             Some((addr.ip(), Some(0)))
@@ -33,7 +33,7 @@ fn addr_and_port(text: &str) -> Option<(IpAddr, Option<u16>)> {
     }
 }
 
-/// Parses an address that others can dial, with the gossip port if it has none.
+/// Parses a peer's IP address and port. The port defaults to the gossip port.
 pub(crate) fn gossip_addr(text: &str) -> Option<SocketAddr> {
     let address: Address = text.parse().ok()?;
     match address.host {
@@ -74,7 +74,7 @@ pub(super) fn advertise(text: &str) -> Result<Advertise, String> {
     }
     let like_an_address =
         name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') || name.contains(':');
-    // The kernel's IFNAMSIZ is 16 with its final zero; names hold neither blanks nor slashes.
+    // The kernel's IFNAMSIZ is 16, including the terminating NUL. Interface names contain no whitespace or slashes.
     if like_an_address || name.is_empty() || name.len() > 15 || name.contains(char::is_whitespace) {
         return Err("is neither an address (10.0.0.1, 10.0.0.1:7946, [fd00::1]:7946), nor an interface (eth0), nor a \
                     network (10.0.0.0/8); host names are not looked up"
@@ -102,7 +102,8 @@ fn split_port(text: &str) -> (&str, Option<&str>) {
 pub(crate) fn http(text: &str) -> Result<HttpAddr, String> {
     if let Some(path) = text.strip_prefix("unix:") {
         let path = expand_path(path)?;
-        // sun_path has 108 bytes with its final zero, and the socket is first made beside its place with a suffix.
+        // `sun_path` holds 108 bytes including the terminating NUL, and the socket is first created with a temporary
+        // suffix.
         return match path.as_os_str().len() {
             0 => Err("names no path; write unix:/run/chronik-agent.sock".to_owned()),
             1..=100 => Ok(HttpAddr::Unix(path)),
@@ -117,7 +118,7 @@ pub(crate) fn http(text: &str) -> Result<HttpAddr, String> {
     })
 }
 
-/// Most voters, an odd number.
+/// Parses the maximum number of voters, which must be odd.
 pub(super) fn voters(text: &str) -> Result<VoterCount, String> {
     let count = text.parse::<u16>().map_err(|_| {
         "is no number of voters: write an odd one, such as 3 or 5, or leave the flag out".to_owned()
@@ -153,7 +154,7 @@ fn endpoint_host(text: &str, port: u16) -> Result<String, String> {
     }
 }
 
-/// Parses a host as it stands in a URL: a name, or an IPv4 address.
+/// Parses the host part of a URL: a host name or an IPv4 address.
 pub(super) fn web_host(text: &str) -> Result<String, String> {
     match text.parse() {
         Ok(Host::Name(_) | Host::Ip(IpAddr::V4(_))) => Ok(text.to_lowercase()),
@@ -174,7 +175,8 @@ pub(super) fn usual_log_level() -> Targets {
     Targets::new().with_default(Level::INFO)
 }
 
-/// A level, or directives by module; a bare unknown word would silently be taken for a module's name.
+/// Parses a log level or per-module directives. Rejects an unknown bare level, which would otherwise be silently
+/// treated as a module name.
 pub(super) fn log_level(text: &str) -> Result<Targets, String> {
     let levels = ["error", "warn", "info", "debug", "trace", "off"];
     let level = |word: &str| match word.trim().to_lowercase().as_str() {
@@ -212,12 +214,12 @@ fn is_own_module(module: &str) -> bool {
     ["chronik_agent", "chronik_core", "chronik_providers"].iter().any(|own| own.starts_with(first))
 }
 
-/// A name or an id with a rule of its own.
+/// Parses a validated name or id type. The error states that type's syntax rule.
 pub(super) fn rule<T: FromStr<Err = InvalidName>>(text: &str) -> Result<T, String> {
     text.parse().map_err(|error: InvalidName| format!("is no {}: write {}", error.what, error.rule))
 }
 
-/// One of a few words.
+/// Parses one of a fixed set of values. The error suggests the closest match.
 pub(super) fn choice<T: Choice>(text: &str) -> Result<T, String> {
     T::named(text).ok_or_else(|| {
         let words: Vec<_> = T::ALL.iter().map(|value| value.word()).collect();
@@ -254,7 +256,8 @@ pub(super) fn truth(text: &str) -> Result<bool, String> {
     }
 }
 
-/// An address of another agent. Names are not looked up here, since they may come to mean another address.
+/// Parses the IP address of another agent. Host names are not accepted, because they may later resolve to a different
+/// address.
 pub(super) fn seed_addr(text: &str) -> Result<SocketAddr, String> {
     gossip_addr(text.trim()).ok_or_else(|| {
         "is no address; write 10.0.0.1 or 10.0.0.1:7946; for a name use --retry-join".to_owned()
@@ -289,7 +292,7 @@ mod tests {
         }
     }
 
-    /// An empty level would be taken for `error`, and an empty module for none.
+    /// Without this check, an empty level would be read as `error`, and an empty module as no module.
     #[test]
     fn a_directive_has_a_module_and_a_level() {
         for text in ["=", "=debug", "chronik_agent=", "info,="] {

@@ -1,5 +1,5 @@
-//! Accept loops: those who hold a place for nothing, and failures, for want of file descriptors for instance. Each of these is
-//! followed by a pause, so that the processor stays free, and one a minute is logged.
+//! Helps accept loops evict idle connections and handle accept errors, such as running out of file descriptors. Each
+//! error is followed by a pause to avoid a busy loop, and at most one is logged per minute.
 
 use std::{
     collections::VecDeque,
@@ -9,46 +9,47 @@ use std::{
 
 use tokio::sync::oneshot;
 
-/// Pause after a failure: only time mends it.
+/// Pause after an accept error, because an immediate retry would fail too.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Interval between two lines in the log; the failures in between are counted.
+/// Minimum interval between log messages. Errors in between are only counted.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// Callers who may be sent away to make room, the eldest first.
+/// The connections that may be evicted to make room for new ones, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Crowd(VecDeque<oneshot::Sender<()>>);
 
 impl Crowd {
-    /// Lets one more in. Returns the sign by which it is sent away; who drops that may stay.
+    /// Registers a connection and returns the receiver for its eviction signal. Dropping the receiver exempts it from
+    /// eviction.
     pub(crate) fn admit(&mut self) -> oneshot::Receiver<()> {
         let (caller, sent_away) = oneshot::channel();
         self.0.push_back(caller);
         sent_away
     }
 
-    /// Number of those who are there.
+    /// Returns the number of connections that can still be evicted.
     pub(crate) fn count(&mut self) -> usize {
         self.0.retain(|caller| !caller.is_closed());
         self.0.len()
     }
 
-    /// Sends away the eldest who is there.
+    /// Evicts the oldest connection that is still registered.
     pub(crate) fn send_eldest_away(&mut self) {
         while self.0.pop_front().is_some_and(|eldest| eldest.send(()).is_err()) {}
     }
 }
 
-/// The failures of one accept loop.
+/// The state for rate-limited logging of one accept loop's errors.
 #[derive(Debug, Default)]
 pub(crate) struct AcceptFailures {
-    /// Time of the last line in the log.
+    /// Time of the last log message.
     logged: Option<Instant>,
-    /// Number of failures since then.
+    /// Number of errors since the last log message.
     unlogged: u64,
 }
 
 impl AcceptFailures {
-    /// Notes a failure and waits. `what` was to be accepted.
+    /// Records an accept error and pauses. `what` names the kind of connection in the log.
     pub(crate) async fn pause(&mut self, what: &'static str, error: &io::Error) {
         if let Some(untold) = self.note(now()) {
             tracing::warn!(
@@ -59,7 +60,7 @@ impl AcceptFailures {
         tokio::time::sleep(PAUSE).await;
     }
 
-    /// Notes a failure. If it is to be logged, returns the number of those before it that were not.
+    /// Records an error. If a log message is due, returns the number of errors suppressed since the last one.
     fn note(&mut self, now: Instant) -> Option<u64> {
         if self.logged.is_some_and(|logged| now.duration_since(logged) < LOG_EVERY) {
             self.unlogged += 1;

@@ -1,4 +1,4 @@
-//! The address to give to the others, and the reason for it: a pure choice among the addresses of this host.
+//! Chooses which of this host's addresses to advertise to other nodes, and explains the choice.
 
 use std::{
     io,
@@ -12,20 +12,20 @@ use crate::config::Advertise;
 /// An address of this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InterfaceAddr {
-    /// The interface that has it.
+    /// The name of the network interface.
     pub name: String,
     /// The address.
     pub ip: IpAddr,
     /// True if the interface is up and has a link.
     pub is_up: bool,
-    /// True if it is an address of a network, and none for itself, as those are that several hosts have or pass on to each other.
+    /// False for a /32 or /128 address. Such addresses are often virtual IPs that hosts share or pass between them.
     pub has_network: bool,
 }
 
-/// The addresses of this host, as the system lists them.
+/// Returns this host's addresses, in the order in which the operating system lists them.
 ///
 /// # Errors
-/// If the system does not tell.
+/// Fails if the interfaces cannot be listed.
 pub fn interfaces() -> io::Result<Vec<InterfaceAddr>> {
     let interfaces = if_addrs::get_if_addrs()?.into_iter().map(|interface| InterfaceAddr {
         ip: interface.ip(),
@@ -39,46 +39,46 @@ pub fn interfaces() -> io::Result<Vec<InterfaceAddr>> {
     Ok(interfaces.collect())
 }
 
-/// The address to give to the others.
+/// The gossip address advertised to other nodes, and why it was chosen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Advertised {
-    /// The address.
+    /// The advertised address.
     pub addr: SocketAddr,
-    /// The reason for this one, in words that fit in brackets.
+    /// The reason for the choice, as a short phrase to show in parentheses.
     pub because: String,
 }
 
-/// A host that has no such address.
+/// A failure to find an address to advertise.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdvertiseError {
-    /// There is no such interface, or it has no address.
+    /// The requested interface does not exist, or has no usable address.
     #[error(
         "--advertise {name}: no interface of that name has a usable address here; there are {there}; name one of \
              these, a network or an address"
     )]
     NoInterface {
-        /// The name.
+        /// The requested interface name.
         name: String,
         /// The interfaces that have an address.
         there: String,
     },
-    /// No address lies in the network.
+    /// This host has no address in the requested network.
     #[error(
         "--advertise {network}: no address of this host lies in that network; there are {there}; name one of these"
     )]
     NotInNetwork {
-        /// The network.
+        /// The requested network.
         network: String,
         /// The addresses of this host.
         there: String,
     },
-    /// The bound socket cannot answer from it.
+    /// The bound socket does not support the requested address's IP family.
     #[error(
         "--advertise {asked}: --bind {bound} takes no packets of that family; bind [::] for both, or advertise an \
              address of the same family"
     )]
     OtherFamily {
-        /// The address asked for.
+        /// The requested address.
         asked: IpAddr,
         /// The bound address.
         bound: SocketAddr,
@@ -88,11 +88,11 @@ pub enum AdvertiseError {
     Nothing,
 }
 
-/// Chooses the address to give to the others: the one asked for, else the bound one, else the host's first that is
-/// likely to be reachable.
+/// Chooses the address to advertise: the one selected by `--advertise`, otherwise the bound address, otherwise the
+/// host's address that is most likely to be reachable.
 ///
 /// # Errors
-/// If the host has no such address.
+/// Fails if the host has no suitable address.
 pub fn choose(
     asked: Option<&Advertise>,
     bound: SocketAddr,
@@ -135,7 +135,7 @@ pub fn choose(
     }
 }
 
-/// The address to bind instead of `asked`: on a host that has addresses of IPv6 alone, one that takes both families.
+/// Returns the address to bind: `[::]` if `asked` is `0.0.0.0` on an IPv6-only host, otherwise `asked`.
 pub fn bound_for(asked: SocketAddr, interfaces: &[InterfaceAddr]) -> SocketAddr {
     let any = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), asked.port());
     let reaches = |bound| !candidates(interfaces, bound, |addr| !addr.ip.is_loopback()).is_empty();
@@ -143,9 +143,9 @@ pub fn bound_for(asked: SocketAddr, interfaces: &[InterfaceAddr]) -> SocketAddr 
     if is_any && !reaches(asked) && reaches(any) { any } else { asked }
 }
 
-/// The address that takes the place of `now`: because that is gone from this host, or because others could never reach it and can
-/// reach another. `bound` is `--bind`. An address that is still there stays, and one that is gone stays until another comes: a
-/// cable may only be out for a moment.
+/// Returns a new address to advertise if the current one, `now`, has disappeared from this host or is a loopback
+/// address. `bound` is `--bind`. A missing address is kept until a replacement appears, because the link may be down
+/// only briefly.
 pub fn moved(
     asked: Option<&Advertise>,
     bound: SocketAddr,
@@ -162,7 +162,7 @@ pub fn moved(
     may.then(|| Advertised { addr: SocketAddr::new(next.addr.ip(), now.port()), ..next })
 }
 
-/// The addresses that `wanted` picks and the bound socket can answer from, the most reachable first.
+/// Returns the addresses that match `wanted` and that the bound socket can use, most likely to be reachable first.
 fn candidates(
     interfaces: &[InterfaceAddr],
     bound: SocketAddr,
@@ -172,26 +172,26 @@ fn candidates(
         !is_link_local(addr.ip) && !addr.ip.is_unspecified() && takes(bound, addr.ip) && wanted(addr)
     };
     let mut found: Vec<&InterfaceAddr> = interfaces.iter().filter(usable).collect();
-    // The sort is stable: within these the order of the system holds.
+    // The sort is stable, so ties keep the operating system's order.
     found.sort_by_key(|addr| (rank(addr), addr.ip.is_ipv4() != bound.is_ipv4(), !addr.has_network));
     found
 }
 
-/// True if a socket bound to `bound` gets packets for `ip`: it takes its own family, and `[::]` takes both.
+/// Returns true if a socket bound to `bound` supports the IP family of `ip`. A socket bound to `[::]` supports both.
 fn takes(bound: SocketAddr, ip: IpAddr) -> bool {
     ip.is_ipv4() == bound.is_ipv4() || bound.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED)
 }
 
-/// The chance that others reach an address; lower is better.
+/// A ranking of how likely other hosts are to reach an address; lower is better.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
-    /// RFC 1918 or RFC 4193.
+    /// A private address (RFC 1918 or RFC 4193).
     Private,
-    /// Anything else that routers carry.
+    /// Any other routable address.
     Public,
-    /// A network between this host and its containers or virtual machines, or an interface without a link.
+    /// An address on a bridge to this host's containers or virtual machines, or on an interface without a link.
     Bridge,
-    /// This host only.
+    /// A loopback address, reachable only from this host.
     Loopback,
 }
 
@@ -243,7 +243,7 @@ fn reason(chosen: &InterfaceAddr, of: usize) -> String {
     }
 }
 
-/// The distinct names of the addresses or interfaces, for messages.
+/// Returns a comma-separated list of the distinct addresses or interface names, for error messages.
 fn listed(interfaces: &[InterfaceAddr], what: impl Fn(&InterfaceAddr) -> String) -> String {
     let mut names: Vec<String> = Vec::new();
     for name in interfaces.iter().filter(|addr| !is_link_local(addr.ip)).map(what) {
@@ -276,7 +276,7 @@ mod tests {
         let services = ("kube-ipvs0-down", "10.96.0.1/32");
         assert_eq!(chosen(&[services, ("eth0", "203.0.113.9")]), "203.0.113.9");
         assert_eq!(chosen(&[("eth0", "10.0.0.5/32"), ("eth0", "10.0.0.20")]), "10.0.0.20");
-        // In some clouds a host has no other.
+        // In some clouds, a host has only /32 addresses.
         assert_eq!(chosen(&[("eth0", "203.0.113.9/32"), ("ens10", "10.0.0.2/32")]), "10.0.0.2");
         assert_eq!(chosen(&[services]), "10.96.0.1");
     }

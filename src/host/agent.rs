@@ -1,4 +1,4 @@
-//! The agent: binds the sockets, loads the state, and runs the tasks until one of them ends.
+//! Starts the agent: binds the sockets, loads the persistent state, and runs the tasks until one of them ends.
 
 mod alarm;
 mod asking;
@@ -63,14 +63,14 @@ use crate::{
     wire::KeyChange,
 };
 
-/// Length of each queue between the tasks; a full one makes its sender wait.
+/// Capacity of each channel between tasks. A sender waits if the channel is full.
 const QUEUE: usize = 256;
 
-/// Runs an agent until SIGTERM, SIGINT or a `leave`; if it hangs, it ends the program with a last line in the log. The `sources`
-/// that have made `config` are read again on SIGHUP.
+/// Runs an agent until SIGTERM, SIGINT or a `leave` request. If the agent hangs, a watchdog logs an error and exits the
+/// process. SIGHUP reloads `sources`, from which `config` was built.
 ///
 /// # Errors
-/// The agent cannot start, or a second signal cuts its goodbye short.
+/// Fails if the agent cannot start, or if a second signal interrupts the graceful leave.
 pub async fn run(config: Config, sources: Sources, (log, levels): (&Log, Levels)) -> Result<(), AgentError> {
     let mut signals = Signals::catch()?;
     descriptors::raise();
@@ -99,7 +99,7 @@ async fn run_life(
     let (stop, stopping) = watch::channel(false);
     let running = agent.run(async move {
         let mut stopping = stopping;
-        // An error means that no signal can come any more, and that none came.
+        // An error means that the sender was dropped without a stop signal, so none can arrive.
         if stopping.wait_for(|stop| *stop).await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -126,10 +126,10 @@ async fn run_life(
     }
 }
 
-/// Checks that the node name, endpoints and tags fit into a gossip record, as a start would.
+/// Checks that the node name, endpoints and tags fit into a gossip record, as is done at startup.
 ///
 /// # Errors
-/// They are too large.
+/// Fails if they are too large.
 pub fn check_metadata(config: &Config, advertised: SocketAddr) -> Result<(), AgentError> {
     Ok(gossip::encode(&settings::metadata(config, advertised)).map(drop)?)
 }
@@ -138,11 +138,11 @@ pub fn check_metadata(config: &Config, advertised: SocketAddr) -> Result<(), Age
 #[derive(Debug)]
 pub struct Agent {
     configuration: Configuration,
-    /// Boxed, since it is large and is moved from here into its task.
+    /// The event loop. Boxed because it is large and is moved into its task.
     core: Box<Core>,
-    /// The providers, and dice for those that follow.
+    /// The seed providers, and the RNG for providers created by a later reload.
     sources: (Vec<Source>, StdRng),
-    /// The driver of the server beside it, and what it announces of that.
+    /// The local server's driver, and the server endpoints that the agent announces.
     driver: Option<(Box<dyn Driver>, Endpoints)>,
     wishes: mpsc::Receiver<Wished>,
     listeners: Vec<http::Listener>,
@@ -154,10 +154,10 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Binds everything, and so finds every mistake that can be found before the first packet.
+    /// Binds all sockets and loads the state, so that startup errors are detected before any packet is sent.
     ///
     /// # Errors
-    /// The first mistake, with flag, value and remedy.
+    /// Returns the first problem found, with its flag, value and a suggested fix.
     pub async fn bind(config: impl Into<Arc<Config>>) -> Result<Self, AgentError> {
         let config = config.into();
         let token = config.http_token_file.as_deref().map(Token::read).transpose()?;
@@ -233,15 +233,15 @@ impl Agent {
         })
     }
 
-    /// A handle on the agent for the rest of this process.
+    /// Returns a handle through which other code in this process can query and control the agent.
     pub fn handle(&self) -> Handle {
         self.handle.clone()
     }
 
-    /// Runs until `stop` completes or a client asks the agent to leave, and says goodbye.
+    /// Runs until `stop` completes or a client asks the agent to leave, then leaves the cluster gracefully.
     ///
     /// # Errors
-    /// A task ended by itself or failed.
+    /// Fails if a task exits unexpectedly or panics.
     pub async fn run(self, stop: impl Future<Output = ()> + Send + 'static) -> Result<Ended, AgentError> {
         let (api_ends, api_stops) = watch::channel(false);
         let mut tasks = JoinSet::new();
@@ -299,20 +299,21 @@ impl Agent {
         api_ends.send_replace(true);
         let how = match first {
             Some(Task::Core(core, how)) => {
-                // Not before: the other tasks end without it, and the first of them would look like the first of all.
+                // Drop the core only now. Dropping it ends the other tasks, and one of them could appear to have exited
+                // first.
                 drop(core);
                 how
             }
             Some(Task::Other(task)) => return Err(AgentError::TaskEnded(task)),
             None => return Err(AgentError::TaskEnded("only")),
         };
-        // Only the API has something to finish: the answers in flight, within a second.
+        // Only the API has work to finish: its in-flight responses, which take at most a second.
         while let Some(task) = tasks.join_next().await.transpose()? {
             if matches!(task, Task::Other("API")) {
                 break;
             }
         }
-        // A new life may follow, and listens on the sockets that this one had.
+        // The agent may restart in this process and bind the same addresses, so the sockets must be closed first.
         tasks.shutdown().await;
         Ok(how)
     }
@@ -324,17 +325,17 @@ enum Task {
     Other(&'static str),
 }
 
-/// A start of the node.
+/// The persistent state with which the node starts.
 struct Start {
     node: NodeRecord,
-    /// The latest start before this one that its record knew.
+    /// The epoch of the previous start, if one was recorded.
     former: Option<Epoch>,
-    /// The reason why the record does not serve; the node votes nothing then.
+    /// The reason why the stored state is unusable, if it is. The node then does not vote in bootstrap.
     fault: Option<StateError>,
 }
 
-/// Makes this start of the node durable before another node hears of it. A record that does not read is left as it is,
-/// and the node runs under a passing id.
+/// Persists a new epoch for this start, before any other node can learn of it. If the stored state is unreadable, it is
+/// left untouched and the node runs under a temporary id.
 fn start_of_life(state: &StateDir, started: Clock) -> Result<Start, StateError> {
     let unix_ms = started.unix_ms();
     let known = match state.node() {
@@ -351,7 +352,7 @@ fn start_of_life(state: &StateDir, started: Clock) -> Result<Start, StateError> 
     let mut founding = known.map(|known| known.founding);
     if let Some(renewed) = founding.as_ref().filter(|_| place.has_moved()).and_then(|it| it.afresh(new_key()))
     {
-        // Two copies of a directory, such as that in an image of a host, would meet as one.
+        // Copies of one state directory, for example from a machine image, would otherwise share a node id.
         tracing::info!("the state directory was copied; this is a new node");
         founding = Some(renewed);
     }
@@ -362,7 +363,7 @@ fn start_of_life(state: &StateDir, started: Clock) -> Result<Start, StateError> 
     Ok(Start { node, former, fault: None })
 }
 
-/// The facts about this start, which the log is told, too.
+/// Logs the startup message and returns the facts that stay fixed for this run.
 fn about(config: &Config, me: &Peer, bound: SocketAddr, advertised: &Advertised, started: Clock) -> About {
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"), node = %me.id, name = %config.node_name, cluster = %config.cluster, epoch = me.epoch().0,
@@ -397,7 +398,7 @@ fn system_rng() -> rand::rngs::ThreadRng {
     rand::rng()
 }
 
-/// A key for a new node.
+/// Generates the signing key for a new node.
 fn new_key() -> NodeKey {
     NodeKey::new(&Zeroizing::new(system_rng().random()))
 }

@@ -1,6 +1,6 @@
-//! The timer that wakes the core though nothing has come in. The runtime's own timers wake it once on the way to each moment
-//! that is more than 64 ms off, and once more for each that is set for earlier than the one before; those were half of all
-//! wake-ups of an agent at rest. A timer of the kernel wakes it once.
+//! Wakes the event loop at a deadline, using a kernel timerfd. Tokio's timers cause one extra wake-up for each deadline
+//! more than 64 ms away, and another for each deadline that is moved earlier. Those would be half of an idle agent's
+//! wake-ups; a timerfd fires only once.
 
 use std::{
     future::pending,
@@ -16,11 +16,11 @@ use tokio::io::unix::AsyncFd;
 
 use crate::descriptors::watch;
 
-/// A timer that is set anew again and again: the kernel's, or the runtime's if there is no descriptor for one.
+/// A resettable timer: a timerfd, or a Tokio timer if no file descriptor is available.
 #[derive(Debug)]
 pub(super) struct Alarm {
     timer: Option<AsyncFd<OwnedFd>>,
-    /// The moment that the kernel's timer is set for.
+    /// The deadline that the timerfd is currently set to.
     set: Option<Instant>,
 }
 
@@ -30,7 +30,8 @@ impl Alarm {
         Self { timer: timer.ok(), set: None }
     }
 
-    /// Waits until `at`, or wakes somewhat earlier. The wait may be dropped, and the alarm set for any other moment then.
+    /// Waits until `at`; may return early. Cancel-safe: after the future is dropped, it may be called with any other
+    /// deadline.
     pub(super) async fn wait(&mut self, at: Instant, now: Instant) {
         let wait = at.saturating_duration_since(now);
         let Some(timer) = &self.timer else { return tokio::time::sleep(wait).await };
@@ -42,7 +43,7 @@ impl Alarm {
         }
         self.set = Some(at);
         match timer.readable().await {
-            // The timer is set anew before the next wait, so that nothing of this one has to be read.
+            // The timer is set again before the next wait, so its expiry count does not need to be read.
             Ok(mut rung) => rung.clear_ready(),
             // The runtime is being shut down.
             Err(_) => pending().await,
@@ -75,7 +76,7 @@ mod tests {
         Instant::now()
     }
 
-    /// Time from `start` until the alarm wakes, set for `after` then.
+    /// Sets the alarm to `start + after`, and returns the time from `start` until it fires.
     async fn woken(alarm: &mut Alarm, start: Instant, after: Duration) -> Duration {
         alarm.wait(start + after, now()).await;
         start.elapsed()

@@ -1,4 +1,4 @@
-//! The tasks that ask the providers; they begin anew when the configuration is read again, so that a reading also asks at once.
+//! Runs the tasks that poll the seed providers. A configuration reload restarts them, which triggers an immediate poll.
 
 use chronik_providers::{Reach, SpecError};
 use rand::{Rng as _, rngs::StdRng};
@@ -11,7 +11,7 @@ use crate::{
     retry_join::{Source, Update},
 };
 
-/// The providers of a configuration, ready to be asked.
+/// Creates a poller for each configured seed provider.
 pub(super) fn sources(config: &Config, rng: &mut StdRng) -> Result<Vec<Source>, SpecError> {
     let source = |(position, spec): (usize, &chronik_providers::Spec)| {
         let provider = spec.connect_within(Reach::of(config.bind), DEFAULT_GOSSIP_PORT)?;
@@ -20,7 +20,7 @@ pub(super) fn sources(config: &Config, rng: &mut StdRng) -> Result<Vec<Source>, 
     config.retry_join.iter().enumerate().map(source).collect()
 }
 
-/// Asks all of them, until the agent is gone.
+/// Polls all seed providers until the agent stops.
 pub(super) async fn ask(
     mut asked: Vec<Source>,
     mut rng: StdRng,
@@ -43,7 +43,7 @@ pub(super) async fn ask(
             readings = now.readings;
             match sources(&now.config, &mut rng) {
                 Ok(next) => break next,
-                // It could be read a moment ago.
+                // Unlikely: the reload validated these specs a moment ago.
                 Err(error) => tracing::error!("the providers stay as they are: {error}"),
             }
         };

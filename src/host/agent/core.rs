@@ -1,5 +1,5 @@
-//! The one task that owns the gossip machine, the sockets and the clock: one `select!`, and after each wake-up the same
-//! order: take in everything, then do what is due, then persist, send, publish.
+//! Runs the event loop: the one task that owns the state machine, the sockets and the clock. Each iteration of its
+//! `select!` (a turn) has the same order: handle input, fire due timers, persist, send, publish.
 
 mod commands;
 
@@ -41,31 +41,34 @@ use crate::{
     wire::{KeyChange, Keyring, MAX_DATAGRAM},
 };
 
-/// Most datagrams taken in before the timers get their turn; more than a socket's buffer holds after a pause.
+/// Maximum number of datagrams handled before timers must run. It exceeds what the socket buffer can hold after a
+/// pause.
 const DATAGRAMS_BEFORE_TIMERS: usize = 2_048;
-/// Time after which a turn takes in nothing more. The longest frame may begin just before and take ten milliseconds. So whoever waits for
-/// the turn to end waits for no flood.
+/// Time after which a loop iteration takes no more commands or TCP frames, so that a flood cannot delay waiting
+/// clients. The largest frame may start just before this limit and take another 10 ms.
 const INPUT_A_TURN: Duration = Duration::from_millis(2);
-/// Time for datagrams: at least the first, and else as long as the turn before was busy with something else, up to the second. Whatever
-/// comes over streams, half of the time is for the proofs that others live.
+/// Lower and upper bound on the time spent on datagrams per loop iteration. Within them, datagrams get as much time as
+/// other input took in the previous iteration, so that TCP traffic leaves half of the time for failure detection.
 const DATAGRAMS_A_TURN: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(10));
-/// Time in one turn for the requests of streams; after a long frame there is time for one, and the others wait for the next turn.
+/// Time per loop iteration for starting outgoing TCP requests. After a large frame only one is started, and the rest
+/// wait for the next iteration.
 const DIALS_A_TURN: Duration = Duration::from_millis(3);
-/// Time allowed for the goodbye; the rest of a graceful stop is for the API to finish its answers.
+/// Time allowed for announcing that this node is leaving. The rest of the shutdown time is for the API to finish its
+/// responses.
 const GOODBYE_WITHIN: Duration = LEAVE_WITHIN.saturating_sub(Duration::from_millis(1_500));
 
-/// The end of a life of the agent.
+/// The reason why a run of the agent ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ended {
-    /// The agent said goodbye.
+    /// The agent left the cluster gracefully.
     Left,
-    /// An operator had it forget everything: bind again, and a new node starts.
+    /// The node's state was reset. Bind again to start as a new node.
     StartOver,
-    /// This host has another address: bind again, and the node goes on under that.
+    /// The host's address changed. Bind again to continue as the same node at the new address.
     Moved,
 }
 
-/// The sources of everything that comes in.
+/// The event loop's inputs: the UDP socket and the channels from other tasks.
 #[derive(Debug)]
 pub(super) struct Inputs {
     pub(super) datagrams: Datagrams,
@@ -74,26 +77,26 @@ pub(super) struct Inputs {
     pub(super) updated: mpsc::Receiver<Update>,
 }
 
-/// The tasks to which something goes out beside the network.
+/// The channels from the event loop to other tasks.
 #[derive(Debug)]
 pub(super) struct Outputs {
     pub(super) key_changes: mpsc::Sender<KeyChange>,
-    /// Operators' wishes for the reporter.
+    /// Operators' membership change requests, sent to the task that manages the local server.
     pub(super) reporter: mpsc::Sender<Wished>,
 }
 
-/// The end of this life of the agent.
+/// The progress of a graceful leave.
 #[derive(Debug, Default)]
 struct Leaving {
-    /// Deadline of the goodbye; set once the agent leaves.
+    /// Deadline for announcing the leave; set once the agent starts leaving.
     by: Option<Instant>,
-    /// Set once the goodbye is said or its time is over.
+    /// True once the leave has been announced or its deadline has passed.
     is_over: bool,
-    /// Set if the node goes on at another address.
+    /// True if the node will restart at another address.
     moves: bool,
 }
 
-/// The state of the task.
+/// The state of the event loop.
 pub(super) struct Core {
     machine: Machine,
     about: Arc<About>,
@@ -106,7 +109,7 @@ pub(super) struct Core {
     peers: KeptPeers,
     replies: Replies,
     talks: Talks,
-    /// Changes of the keys, for the task that keeps their file.
+    /// Keyring changes, sent to the task that maintains the key file.
     key_changes: mpsc::Sender<KeyChange>,
     leaving: Leaving,
     new_key: fn() -> NodeKey,
@@ -114,20 +117,21 @@ pub(super) struct Core {
     watched: Watched,
 }
 
-/// The streams that this agent opens.
+/// The agent's outgoing TCP requests.
 #[derive(Default)]
 struct Dials {
     under_way: JoinSet<Dialled>,
-    /// True while more are to be opened than fit into a turn: each may take all that is known of thousands of members.
+    /// True if the last loop iteration ran out of time for starting requests. Each may have to encode thousands of
+    /// members.
     are_behind: bool,
 }
 
-/// The signs of life of this task.
+/// The liveness signals that the event loop sends.
 #[derive(Default)]
 struct Watched {
     /// Inactive if the agent is embedded in another program.
     service_manager: ServiceManager,
-    /// For the watchdog.
+    /// The heartbeat that the watchdog thread monitors.
     pulse: Pulse,
 }
 
@@ -137,7 +141,7 @@ impl std::fmt::Debug for Core {
     }
 }
 
-/// An input, or another reason why the task woke.
+/// The reason why the event loop woke up.
 enum Wake {
     Stop,
     Command(Command),
@@ -150,7 +154,7 @@ enum Wake {
 }
 
 impl Core {
-    /// Joins the machine with its inputs and with what it feeds.
+    /// Creates the event loop around the state machine, and returns it with the receiver of its snapshots.
     pub(super) fn new(
         machine: Machine,
         state: StateDir,
@@ -184,27 +188,27 @@ impl Core {
         (core, seen)
     }
 
-    /// Tells the service manager of this process how the agent is, from now on.
+    /// Sets the service manager (such as systemd) to which the agent reports its status.
     pub(super) fn tell(&mut self, service_manager: ServiceManager) {
         self.watched.service_manager = service_manager;
     }
 
-    /// Accounts of what others may have of the streams.
+    /// Returns the quotas that limit peers' TCP connections and memory use.
     pub(super) fn budgets(&self) -> Budgets {
         self.budgets.clone()
     }
 
-    /// Signs of life of this task.
+    /// Returns the event loop's heartbeat, for the watchdog.
     pub(super) fn pulse(&self) -> &Pulse {
         &self.watched.pulse
     }
 
-    /// The keys in use, if there are any.
+    /// Returns the gossip encryption keys in use, if any.
     pub(super) fn keyring(&self) -> Option<&Keyring> {
         self.machine.gossip().keyring()
     }
 
-    /// Runs until the goodbye is said. As long as this is there, the other tasks wait for it; they end once it is dropped.
+    /// Runs the event loop until the agent has left the cluster. The other tasks keep running until `self` is dropped.
     pub(super) async fn run(&mut self, stop: impl Future<Output = ()>) -> Ended {
         tokio::pin!(stop);
         let mut buffer = vec![0; MAX_DATAGRAM + 1];
@@ -223,7 +227,8 @@ impl Core {
                 Some(update) = self.inputs.updated.recv() => Wake::Update(update),
                 () = self.alarm.wait(due, now()) => Wake::Time,
             };
-            // A disk that does not answer counts as a standstill: without it the agent can neither vote nor learn.
+            // A hung disk write counts as a stall, because without its disk the agent can neither vote nor learn an
+            // outcome.
             if self.saving.is_idle() {
                 self.watched.pulse.beat();
             }
@@ -239,7 +244,7 @@ impl Core {
             let others = now.elapsed().saturating_sub(datagrams);
             share = others.clamp(DATAGRAMS_A_TURN.0, DATAGRAMS_A_TURN.1);
             unjudged += more.unwrap_or_default();
-            // No timer judges before the evidence is in.
+            // Run timers only after the queued datagrams, which may prove that a member is alive.
             if more.is_none() || unjudged >= DATAGRAMS_BEFORE_TIMERS {
                 unjudged = 0;
                 self.machine.handle_timeout(now);
@@ -282,7 +287,7 @@ impl Core {
                 let answer = self.machine.handle_request(from, frame.bytes(), now);
                 self.tolls.charge(from.ip(), began, now);
                 drop(held);
-                // Like a datagram, the answer may depend on something that has to be on disk first.
+                // Like a datagram, the response may depend on state that must be persisted first.
                 if let Some(answer) = answer.and_then(|frame| self.budgets.answer(from.ip(), frame)) {
                     self.replies.await_turn(reply, answer);
                 }
@@ -301,7 +306,7 @@ impl Core {
         }
     }
 
-    /// Tells the machine what the providers say now.
+    /// Passes the providers' current seeds and zone to the state machine.
     fn follow_providers(&mut self, now: Instant) {
         if let Some(zone) = self.publisher.zone_of(self.machine.me().addr()) {
             self.machine.note_zone(&zone, now);
@@ -311,14 +316,15 @@ impl Core {
         self.publisher.refresh(now);
     }
 
-    /// Takes in the datagrams that wait, until the turn has lasted for `share`. Returns their number if there are more.
+    /// Handles queued datagrams until this loop iteration has lasted `share`. Returns the number handled if time ran
+    /// out, or `None` if the socket is drained.
     fn take_datagrams(&mut self, buffer: &mut [u8], share: Duration, now: Instant) -> Option<usize> {
         let mut count = 0;
         while now.elapsed() < share {
             match self.inputs.datagrams.try_receive(buffer) {
                 Ok((length, from)) => self.machine.handle_datagram(canonical(from), &buffer[..length], now),
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return None,
-                // An ICMP answer to something sent earlier; the next datagram is behind it.
+                // An ICMP error for an earlier send. More datagrams may follow it.
                 Err(error) => tracing::trace!(%error, "datagram error"),
             }
             count += 1;
@@ -326,7 +332,7 @@ impl Core {
         Some(count)
     }
 
-    /// Takes in what this host asks for: there is only as much of it as clients have questions.
+    /// Handles provider updates and client commands. They originate on this host, so peers cannot flood them.
     fn take_what_was_asked_for(&mut self, now: Instant) {
         while let Ok(update) = self.inputs.updated.try_recv() {
             self.take(Wake::Update(update), now);
@@ -338,7 +344,7 @@ impl Core {
         }
     }
 
-    /// Takes in the frames that wait, answers first: nobody can send more of them than this agent has asked for.
+    /// Handles queued TCP frames. Responses come first, because their number is bounded by this agent's own requests.
     fn take_frames(&mut self, now: Instant) {
         while now.elapsed() < INPUT_A_TURN
             && let Some(dialled) = self.dials.under_way.try_join_next()
@@ -354,9 +360,9 @@ impl Core {
         }
     }
 
-    /// Takes in how a write ended.
+    /// Handles the result of a disk write.
     fn take_written(&mut self, written: Written, now: Instant) {
-        // The disk may be slow, but it answers.
+        // The disk may be slow, but it is not hung.
         self.watched.pulse.beat();
         self.saving.take(written, &mut self.machine, &mut self.replies, now);
         if self.saving.starts_over() {
@@ -373,9 +379,9 @@ impl Core {
         }
     }
 
-    /// Writes everything that changed. Only a new start of this node is waited for here, since nothing may be sent before
-    /// it is on disk; the bootstrap holds back what depends on its record by itself, so that a slow disk does not make
-    /// this node deaf.
+    /// Starts persisting any changed state. Waits only for a new epoch, because nothing may be sent until that is on
+    /// disk. The bootstrap logic itself holds back messages that depend on unsaved state, so a slow disk does not block
+    /// gossip.
     async fn persist(&mut self, now: Instant) {
         while self.saving.begin(&mut self.machine, now) && self.machine.awaits_save() {
             if let Some(written) = self.saving.ended().await {
@@ -384,7 +390,7 @@ impl Core {
         }
     }
 
-    /// Ends the write under way and those behind it, which are short; a refused one is not tried again.
+    /// Waits for the current and queued writes, which are short. A failed write is not retried.
     async fn finish_saving(&mut self, now: Instant) {
         while self.saving.begin(&mut self.machine, now) {
             if let Some(written) = self.saving.ended().await {
@@ -403,7 +409,7 @@ impl Core {
             return;
         }
         let leaving = self.leaving.by.is_some();
-        // A new start is no end: the service manager would kill the node that follows.
+        // Do not report an in-process restart as stopping, or the service manager would kill the restarted node.
         let ends = leaving && !self.saving.starts_over() && !self.leaving.moves;
         self.watched.service_manager.tell(if ends { Stage::Stopping } else { Stage::Running });
         self.machine.refresh_contact();
@@ -414,8 +420,8 @@ impl Core {
         }
     }
 
-    /// Sends and publishes the effects of the input once they are on disk, and sends the answers last. Streams are opened for as long as
-    /// `dialling`, one in any case.
+    /// Sends and publishes the state machine's output once the state it depends on is on disk, and replies to clients
+    /// last. Spends up to `dialling` on starting TCP requests, but always starts at least one.
     fn drain(&mut self, dialling: Duration, now: Instant) {
         while let Some(event) = self.machine.poll_event() {
             self.act_on(event, now);
@@ -425,7 +431,7 @@ impl Core {
         }
         while let Some(transmit) = self.machine.poll_transmit() {
             let to = self.reachable(transmit.to);
-            // A full buffer loses the datagram, as the network may; the protocol is made for that.
+            // If the send buffer is full, the datagram is dropped. The protocol tolerates packet loss.
             if let Err(error) = self.inputs.datagrams.send(&transmit.payload, to) {
                 tracing::trace!(%to, %error, "datagram not sent");
                 self.budgets.note_unsent(to, &error);
@@ -472,7 +478,8 @@ impl Core {
         }
     }
 
-    /// Goes on as a new node if nothing is lost with this one's id: its record was copied, or is older than what others remember.
+    /// Restarts as a new node, if nothing depends on the current id. Called when the state directory turns out to be a
+    /// copy, or older than what other nodes remember.
     fn renew_key(&mut self) {
         if let Some(founding) = self.machine.bootstrap().afresh((self.new_key)()) {
             tracing::warn!(node = %founding.node_id(), "another record has this node's key; it goes on under a new id");
@@ -481,7 +488,7 @@ impl Core {
         }
     }
 
-    /// A socket bound to an IPv6 address reaches IPv4 ones in their mapped form.
+    /// Converts an IPv4 destination to its IPv4-mapped form if the socket is bound to an IPv6 address.
     fn reachable(&self, to: SocketAddr) -> SocketAddr {
         match (self.about.bound, to.ip()) {
             (SocketAddr::V6(_), IpAddr::V4(ip)) => SocketAddr::new(ip.to_ipv6_mapped().into(), to.port()),

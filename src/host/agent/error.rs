@@ -1,4 +1,4 @@
-//! Errors of an agent as a whole.
+//! Defines the errors that stop the agent or prevent it from starting.
 
 use std::io;
 
@@ -10,7 +10,7 @@ use crate::{
     token::TokenError,
 };
 
-/// The reason why the agent could not start, or did not end well.
+/// The reason why the agent failed to start or did not shut down cleanly.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
     /// The gossip address cannot be bound.
@@ -19,31 +19,31 @@ pub enum AgentError {
     /// The API's address cannot be bound.
     #[error(transparent)]
     Http(#[from] http::BindError),
-    /// The API's token does not serve.
+    /// The API token file is unusable.
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// No address for the others can be chosen.
+    /// No address to advertise can be chosen.
     #[error(transparent)]
     Advertise(#[from] advertise::AdvertiseError),
-    /// The state directory does not serve.
+    /// The state directory is unusable.
     #[error(transparent)]
     State(#[from] StateError),
-    /// The keys do not read.
+    /// The gossip key file cannot be loaded.
     #[error(transparent)]
     Keys(#[from] KeyFileError),
     /// The metadata of this node is too large.
     #[error(transparent)]
     Metadata(#[from] MetadataTooLarge),
-    /// A provider's spec is wrong.
+    /// A seed provider's spec is invalid.
     #[error("--retry-join: {0}")]
     Spec(#[from] SpecError),
-    /// The operating system refuses something.
+    /// An operating system call failed.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// A second signal came before the goodbye was said.
+    /// A second signal interrupted the graceful leave.
     #[error("stopped by a second signal before the goodbye was said; the others will call this node failed")]
     Aborted,
-    /// A task ended that should not have.
+    /// A task exited unexpectedly.
     #[error("the {0} task ended by itself; this is a defect of the agent, please report it")]
     TaskEnded(&'static str),
     /// A task panicked.
@@ -52,7 +52,8 @@ pub enum AgentError {
 }
 
 impl AgentError {
-    /// True if only another configuration would help; all else may go away by itself, and is worth another start.
+    /// Returns true if only a configuration change can fix the error. Other errors may be transient, so a restart may
+    /// succeed.
     pub fn is_of_configuration(&self) -> bool {
         let is_of_keys = matches!(self, Self::Keys(error) if !matches!(error, KeyFileError::Io { .. }));
         is_of_keys || matches!(self, Self::Metadata(_) | Self::Spec(_))

@@ -1,5 +1,5 @@
-//! The keyring of the running agent: read at the start, and again on SIGHUP and when the file has changed. A file that does
-//! not read changes nothing.
+//! Loads the gossip keyring at startup, and reloads it on SIGHUP or when the key file changes. If the file cannot be
+//! loaded, the current keys stay in use.
 
 use std::{
     net::SocketAddr,
@@ -18,13 +18,13 @@ use crate::{
     wire::{Encryption, KeyChange, Keyring},
 };
 
-/// Most changes that wait to be written; more are refused.
+/// Maximum number of keyring changes waiting to be written. Further changes are rejected.
 pub(super) const QUEUE: usize = 16;
-/// Interval of looks at the file; a rotation takes longer.
+/// Interval between checks of the key file for changes. A key rotation takes longer than this.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// The encryption of this start of the agent; `None` without a key file, which is logged as a warning if others could
-/// listen. `rng` must be fit for secrets.
+/// Loads the gossip encryption settings at startup. Without a key file, returns `None` and logs a warning unless gossip
+/// is bound to loopback. `rng` must be cryptographically secure.
 pub(super) fn at_start(
     config: &Config,
     bound: SocketAddr,
@@ -48,8 +48,8 @@ pub(super) fn at_start(
     Ok(Some(Encryption { keyring, boot }))
 }
 
-/// Follows the file for ever, and writes into it the changes that members with a key ask for; `used` is the keyring that
-/// was read from it.
+/// Watches the key file until the agent stops, and writes to it the keyring changes that authenticated members request.
+/// `used` is the keyring loaded at startup.
 pub(super) async fn follow(
     path: PathBuf,
     mut used: Keyring,
@@ -73,7 +73,7 @@ pub(super) async fn follow(
                 None
             }
         };
-        // A disk may be slow.
+        // Disk I/O may be slow, so it runs on a blocking thread.
         let file = path.clone();
         let done = tokio::task::spawn_blocking(move || {
             let keyring = renew(&file, change.as_ref());
@@ -82,7 +82,7 @@ pub(super) async fn follow(
         let Ok((version, keyring)) = done.await else { continue };
         seen = version;
         let unchanged = keyring.as_ref().ok() == Some(&used);
-        // If something was wrong with the file before, snapshots have to show that it is right again.
+        // After an earlier load error, send even an unchanged keyring, to clear the error from snapshots.
         if unchanged && handle.snapshot().encryption.trouble.is_none() {
             continue;
         }
@@ -100,7 +100,7 @@ pub(super) async fn follow(
     }
 }
 
-/// Reads the file and, if a change is given, applies that and writes it.
+/// Reads the key file. If a change is given, applies it and writes the file back.
 fn renew(path: &Path, change: Option<&KeyChange>) -> Result<Keyring, String> {
     let mut keyring = key_file::read(path).map_err(|error| error.to_string())?;
     if let Some(change) = change {

@@ -1,4 +1,5 @@
-//! The log's lines on why a server waits, and on what to see to beside a decision: of what lasts, not of each step of a founding.
+//! Logs the reasons why the local server is waiting, and any warnings attached to its decision. Only reasons that
+//! persist are logged, not every step of a normal bootstrap.
 
 use std::{
     collections::BTreeMap,
@@ -10,10 +11,10 @@ use crate::{
     snapshot::About,
 };
 
-/// Time for which a reason holds before it is told: a founding is over by then.
+/// Time for which a reason must persist before it is logged. A normal bootstrap finishes sooner.
 const TOLD_AFTER: Duration = Duration::from_secs(3);
 
-/// The reasons that hold now, by their codes: a count in one may change, and is no news.
+/// The current reasons, keyed by reason code so that a change in a detail, such as a count, is not logged again.
 #[derive(Debug, Default)]
 pub(super) struct Lasting(BTreeMap<&'static str, Held>);
 
@@ -24,11 +25,12 @@ struct Held {
 }
 
 impl Lasting {
-    /// Logs each reason that has held for a while: one that the server waits for is as it is meant, one beside a decision is a fault.
+    /// Logs each persistent reason once: at info level if it is a normal reason to wait, or as a warning if it
+    /// accompanies a decision.
     pub(super) fn follow(&mut self, founding: &Status, about: &About, now: Instant) {
         let waits = match &founding.decision {
             Decision::Wait { reasons } => reasons.as_slice(),
-            // A contradiction is told at once, as an event.
+            // A conflict is reported immediately, as a notice.
             Decision::Bootstrap(_) | Decision::Resume(_) | Decision::Join(_) | Decision::Conflict(_) => &[],
         };
         let all = || waits.iter().chain(&founding.remarks).map(|reason| (reason.code(), reason));

@@ -1,4 +1,4 @@
-//! The address of this host, as it comes and changes while an agent runs.
+//! Watches for changes to this host's IP address while the agent runs.
 
 use std::{io, net::SocketAddr, os::fd::OwnedFd, time::Duration};
 
@@ -16,19 +16,19 @@ use crate::{
     descriptors,
 };
 
-/// Time between two looks that must see the same.
+/// Interval between the two checks that must agree before a new address is used.
 const LOOK_TWICE_WITHIN: Duration = Duration::from_secs(2);
-/// Interval of the looks where the kernel says nothing, as in some sandboxes.
+/// Fallback polling interval, for environments that deliver no netlink notifications, such as some sandboxes.
 const LOOK_ANYWAY_EVERY: Duration = Duration::from_secs(60);
-/// Groups of netlink(7) that tell of interfaces and of their addresses: `RTMGRP_LINK`, `RTMGRP_IPV4_IFADDR`, `RTMGRP_IPV6_IFADDR`.
+/// The netlink(7) groups for link and address changes: `RTMGRP_LINK`, `RTMGRP_IPV4_IFADDR`, `RTMGRP_IPV6_IFADDR`.
 const GROUPS: u32 = 0x1 | 0x10 | 0x100;
 
-/// Completes when this host has another address for the others than `now`, in two looks one after the other.
+/// Waits until two consecutive checks find the same replacement for the advertised address `now`, and returns it.
 pub(super) async fn await_move(config: &Config, now: SocketAddr) -> Advertised {
     let news = follow_addresses().ok();
     let mut seen = None;
     loop {
-        // A host that does not tell its addresses has told them at the start, and may again.
+        // Listing the interfaces worked at startup, so treat a failure as transient.
         let interfaces = advertise::interfaces().unwrap_or_default();
         let next = advertise::moved(config.advertise.as_ref(), config.bind, now, &interfaces);
         match next {
@@ -42,16 +42,16 @@ pub(super) async fn await_move(config: &Config, now: SocketAddr) -> Advertised {
     }
 }
 
-/// The kernel's news about the interfaces of this host.
+/// Opens a netlink socket that receives notifications of interface and address changes.
 fn follow_addresses() -> io::Result<AsyncFd<OwnedFd>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    // No protocol means that of routes, links and addresses.
+    // The default protocol is `NETLINK_ROUTE`, which covers routes, links and addresses.
     let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, None)?;
     bind(&socket, &SocketAddrNetlink::new(0, GROUPS))?;
     descriptors::watch(socket)
 }
 
-/// Waits for news, and takes it all: that there is some is enough.
+/// Waits for a netlink notification, then drains the socket. The content is not needed.
 async fn await_news(news: &AsyncFd<OwnedFd>) {
     if news.readable().await.is_err() {
         // An error means that the runtime is being shut down.

@@ -1,5 +1,5 @@
-//! Differences between snapshots that people care for, as notices. Members that come and go together are told of together, once it
-//! is quiet: a partition is one line.
+//! Turns differences between snapshots into notices for operators. Membership changes are debounced, so that a network
+//! partition produces one log line.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,43 +16,43 @@ use crate::{
     snapshot::{Discovery, ProviderReport, Snapshot},
 };
 
-/// Quiet after which the changes so far are told: members of one host or network fail within a second of each other.
+/// Debounce delay before changes are reported. Members on one host or network fail within a second of each other.
 const QUIET: Duration = Duration::from_secs(1);
-/// Longest wait for quiet.
+/// Maximum delay before changes are reported, even if more keep arriving.
 const LONGEST: Duration = Duration::from_secs(5);
-/// Time after the start in which the others are found, and no majority is missed.
+/// Grace period after startup during which a missing quorum is not reported, because peers are still being discovered.
 const START: Duration = Duration::from_secs(5);
-/// Failures in a row from which on a provider stays down.
+/// Number of consecutive failures after which a provider is reported as down.
 const FAILURES: u32 = 3;
 
-/// The state that was told last, and the time of changes since.
+/// The last reported state, and the timing of changes that have not been reported yet.
 #[derive(Debug)]
 pub(super) struct Noticing {
-    /// The start of the agent, or of the cluster's servers.
+    /// Time at which the agent started or the cluster was established, whichever is later.
     started: Instant,
     members: Arc<Membership>,
-    /// The voters that were missing.
+    /// The voters that were unavailable when last reported.
     missing: Vec<Missing>,
-    /// Time from which on the majority is missing, as it was told.
+    /// Start of the current loss of quorum, if one has been reported.
     lost: Option<Instant>,
-    /// Times of the first and the last change that is not told yet.
+    /// Times of the first and last unreported changes.
     changes: Option<(Instant, Instant)>,
-    /// The providers that are down as it was told, by their specs, and since when.
+    /// The providers reported as down, keyed by spec, with the start of each outage.
     down: BTreeMap<String, Instant>,
 }
 
-/// Members by what became of them.
+/// The members whose status changed, grouped by new status.
 #[derive(Debug, Default)]
 struct Moves {
     joined: Vec<Subject>,
     left: Vec<Subject>,
     failed: Vec<Subject>,
-    /// Time of the earliest.
+    /// Time of the earliest change.
     since: Option<Instant>,
 }
 
 impl Noticing {
-    /// An agent that starts with this state, which nobody has to be told.
+    /// Creates a tracker with `first` as the baseline, which is not reported.
     pub(super) fn new(first: &Snapshot) -> Self {
         Self {
             started: first.taken,
@@ -64,13 +64,13 @@ impl Noticing {
         }
     }
 
-    /// The notices that are due in the state `next`, which follows on `last`.
+    /// Compares the snapshot `next` with its predecessor `last`, and returns the notices that are now due.
     pub(super) fn follow(&mut self, last: &Snapshot, next: &Snapshot) -> Vec<Notice> {
         let now = next.taken;
         let mut notices = Vec::new();
         if last.founding.index != next.founding.index {
             if is_established(next) && !is_established(last) {
-                // Servers come up one after the other, as agents do.
+                // Restart the grace period, because servers come up one at a time, as agents do.
                 self.started = now;
             }
             notices.extend(decided(&last.founding.decision, &next.founding.decision, now));
@@ -92,7 +92,7 @@ impl Noticing {
         notices
     }
 
-    /// Everything that has changed since it was told last.
+    /// Returns notices for all membership and quorum changes since the last report.
     fn settle(&mut self, next: &Snapshot) -> Vec<Notice> {
         let now = next.taken;
         let since = self.changes.take().map_or(now, |(first, _)| first);
@@ -101,7 +101,7 @@ impl Noticing {
             Moves::between(&before, &next.membership, next.about.id);
         let moved = (now, moved.unwrap_or(since));
         let votes = self.votes(next, since);
-        // The line about their votes names them.
+        // If the quorum notice already names all failed members, their own notice is logged only at debug level.
         let is_named = |subject: &Subject| {
             votes.iter().any(|notice| notice.subjects.iter().any(|named| named.id == subject.id))
         };
@@ -117,7 +117,7 @@ impl Noticing {
         members.into_iter().flatten().chain(votes).collect()
     }
 
-    /// The notice on the majority, or on a vote that is missing though there is one.
+    /// Returns a notice if quorum was lost or regained, or if a voter became unavailable while quorum holds.
     fn votes(&mut self, next: &Snapshot, since: Instant) -> Option<Notice> {
         let (now, quorum) = (next.taken, &next.quorum);
         let before = std::mem::replace(&mut self.missing, missing_votes(quorum));
@@ -158,7 +158,7 @@ impl Noticing {
         }
     }
 
-    /// The notices on providers that stay down, or answer again.
+    /// Returns notices for providers that keep failing or have recovered.
     fn providers(&mut self, discovery: &Discovery, now: Instant) -> Vec<Notice> {
         self.down.retain(|spec, _| discovery.providers.iter().any(|report| report.spec == *spec));
         let mut notices = Vec::new();
@@ -190,7 +190,7 @@ fn is_established(snapshot: &Snapshot) -> bool {
 }
 
 impl Moves {
-    /// Members other than `me` whose state differs in a way that people care for: a suspicion is none.
+    /// Returns the members, other than `me`, that joined, restarted, left or failed. Becoming suspect does not count.
     fn between(before: &Membership, after: &Membership, me: NodeId) -> Self {
         let mut moves = Self::default();
         for member in after.members.values().filter(|member| member.id != me) {
@@ -203,7 +203,7 @@ impl Moves {
                     continue;
                 }
                 (Some((_, status, _)), now) if status == now && !now.is_active() => continue,
-                // A member that was gone before this node knew it is no news.
+                // Ignore a member that had already failed or left when this node first learned of it.
                 (None, MemberStatus::Failed | MemberStatus::Left) => continue,
                 (_, MemberStatus::Alive | MemberStatus::Suspect) => &mut moves.joined,
                 (_, MemberStatus::Failed) => &mut moves.failed,
@@ -243,7 +243,7 @@ fn subject_of(missing: &Missing, quorum: &Quorum, membership: &Membership) -> Su
     Subject { id: missing.id, name, addr: member.map(|member| member.addr), status: missing.status, remark }
 }
 
-/// The voters that are missing; before a cluster is there, nobody votes.
+/// Returns the unavailable voters. The list is empty while the cluster is forming or in conflict.
 fn missing_votes(quorum: &Quorum) -> Vec<Missing> {
     match quorum.status {
         QuorumStatus::Quorate | QuorumStatus::Lost => quorum.missing.clone(),
@@ -258,7 +258,7 @@ fn differ(one: &Quorum, other: &Quorum) -> bool {
     one.index != other.index && (one.status != other.status || names(one) != names(other))
 }
 
-/// The notices on the decision for the server: the word for it, and each contradiction.
+/// Returns a notice if the decision for the local server changed, and one for each new conflict.
 fn decided(before: &Decision, after: &Decision, now: Instant) -> Vec<Notice> {
     if before == after {
         return Vec::new();
@@ -284,7 +284,7 @@ fn decided(before: &Decision, after: &Decision, now: Instant) -> Vec<Notice> {
     notices
 }
 
-/// The decision in one word, and the cluster that it is about.
+/// Returns the decision's name and the id of the cluster that it refers to.
 fn told(decision: &Decision) -> (&'static str, Option<ClusterId>) {
     match decision {
         Decision::Wait { .. } => ("wait", None),
@@ -295,7 +295,7 @@ fn told(decision: &Decision) -> (&'static str, Option<ClusterId>) {
     }
 }
 
-/// A time, to the second.
+/// Formats the time since `since` in whole seconds, with a minimum of one.
 fn lasted(since: Instant, now: Instant) -> String {
     let seconds = now.saturating_duration_since(since).as_secs().max(1);
     humantime::format_duration(Duration::from_secs(seconds)).to_string()

@@ -1,4 +1,4 @@
-//! The members' addresses in the state directory, for the next start.
+//! Caches the members' addresses in the state directory, for use as seeds after a restart.
 
 use std::{
     net::SocketAddr,
@@ -13,7 +13,7 @@ use crate::{membership::Membership, node::NodeId, state_dir::StateDir};
 /// Shortest interval between two writes of the members' addresses.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// The addresses that were written last, and the write under way.
+/// The most recently cached addresses, and any write in progress.
 pub(super) struct KeptPeers {
     state: Arc<StateDir>,
     peers: Vec<SocketAddr>,
@@ -26,8 +26,8 @@ impl KeptPeers {
         Self { state, peers: Vec::new(), next_at: now, writes: JoinSet::new() }
     }
 
-    /// Has the addresses of the members other than `me` written if they have changed; in another thread, for a disk may
-    /// be slow. A node that is alone keeps the addresses of those it knew.
+    /// Saves the addresses of the active members other than `me` if they have changed. Writes on a blocking thread,
+    /// because the disk may be slow. A node that is alone keeps its previously cached addresses.
     pub(super) fn keep(&mut self, membership: &Membership, me: NodeId, now: Instant) {
         self.reap();
         if now < self.next_at || !self.writes.is_empty() {
@@ -48,7 +48,7 @@ impl KeptPeers {
         });
     }
 
-    /// Waits for the write under way, which is short.
+    /// Waits for any write in progress, which is short.
     pub(super) async fn finish(&mut self) {
         while self.writes.join_next().await.is_some() {}
     }

@@ -1,4 +1,4 @@
-//! The core as others see it: the snapshot for readers, and the log for operators.
+//! Publishes the event loop's state as snapshots, and logs the changes between them.
 
 use std::{
     net::SocketAddr,
@@ -19,18 +19,18 @@ use crate::{
     snapshot::{About, Discovery, ProviderReport, Snapshot, Versions, Writes},
 };
 
-/// Interval at which a snapshot is published though nothing has changed, so that `last_heard` stays true.
+/// Interval at which a snapshot is published even if nothing has changed, to keep `last_heard` current.
 const REFRESH: Duration = Duration::from_secs(1);
-/// Time for which a refresh waits for something else to wake the task; with members, a probe will.
+/// Time by which a refresh may be delayed, so that it can share a wake-up with other work such as a probe.
 const REFRESH_SLACK: Duration = Duration::from_millis(400);
-/// Target of the lines about single members, for `--log-level`.
+/// Log target of the per-member messages, for use in `--log-level`.
 const MEMBERS: &str = "chronik_agent::members";
 
-/// The publisher of snapshots. The last one stands in the channel, and nowhere else.
+/// The snapshot publisher. The latest snapshot is stored only in the watch channel.
 pub(super) struct Publisher {
     about: Arc<About>,
     discovery: Arc<Discovery>,
-    /// The server beside the agent, if a driver asks it.
+    /// The observed state of the local server, if a driver polls it.
     server: Option<Arc<Seen>>,
     /// Published on its own channel because [`Snapshot`] is a public struct that cannot gain fields.
     pub(super) server_health: watch::Sender<ServerHealth>,
@@ -42,7 +42,7 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    /// A publisher, and the end from which its snapshots are read.
+    /// Creates a publisher, and returns it with the receiver of its snapshots.
     pub(super) fn new(
         machine: &Machine,
         about: Arc<About>,
@@ -72,20 +72,20 @@ impl Publisher {
         )
     }
 
-    /// The time at which the task has to wake for a refresh.
+    /// Returns the time at which the event loop must wake up to refresh the snapshot.
     pub(super) fn due(&self) -> Instant {
         self.refresh_at + REFRESH_SLACK
     }
 
-    /// Makes a snapshot due in this turn.
+    /// Forces a snapshot to be published in this loop iteration.
     pub(super) fn refresh(&mut self, now: Instant) {
         self.refresh_at = now;
     }
 
-    /// Takes in a provider's report.
+    /// Stores a provider's latest report.
     pub(super) fn take_update(&mut self, Update { position, report }: Update) {
         let discovery = Arc::make_mut(&mut self.discovery);
-        // One that was asked until a moment ago may have been another one.
+        // Ignore a late report from a provider that a reload has just replaced.
         let known = discovery.providers.get_mut(position).filter(|known| known.spec == report.spec);
         if let Some(known) = known {
             *known = report;
@@ -93,12 +93,12 @@ impl Publisher {
         }
     }
 
-    /// Takes these for the reports of the providers.
+    /// Replaces the list of provider reports.
     pub(super) fn set_providers(&mut self, reports: Vec<ProviderReport>) {
         self.discovery = Arc::new(Discovery { index: self.discovery.index + 1, providers: reports });
     }
 
-    /// The seeds of all providers, each with the name of its own.
+    /// Returns the seeds from all providers, each labelled with its provider.
     pub(super) fn seeds(&self) -> Vec<Seed> {
         let seeds = (1..).zip(&self.discovery.providers).flat_map(|(number, report)| {
             let by: Arc<str> =
@@ -108,12 +108,12 @@ impl Publisher {
         seeds.collect()
     }
 
-    /// The zone in which a provider sees the instance at this address.
+    /// Returns the zone that a provider reports for the instance at `addr`.
     pub(super) fn zone_of(&self, addr: SocketAddr) -> Option<String> {
         self.discovery.providers.iter().find_map(|report| report.instances.get(&addr)?.zone.clone())
     }
 
-    /// Takes in how the server beside the agent was seen last.
+    /// Stores the latest observation of the local server.
     pub(super) fn take_server(&mut self, seen: Seen, now: Instant) {
         if self.server.as_ref().is_none_or(|last| last.index != seen.index) {
             self.refresh(now);
@@ -121,12 +121,12 @@ impl Publisher {
         self.server = Some(Arc::new(seen));
     }
 
-    /// True while a provider has not answered at all.
+    /// Returns true if any provider has not yet had a successful poll.
     pub(super) fn has_unheard_provider(&self) -> bool {
         self.discovery.providers.iter().any(|report| report.answered.is_none())
     }
 
-    /// True if there is something new to see, or a refresh is due.
+    /// Returns true if the state has changed since the last snapshot, or a periodic refresh is due.
     pub(super) fn is_due(&self, machine: &Machine, now: Instant) -> bool {
         let last = self.snapshots.borrow();
         last.membership.index != machine.membership().index
@@ -135,8 +135,8 @@ impl Publisher {
             || now >= self.refresh_at
     }
 
-    /// Publishes a snapshot, and logs the changes since the last one. `leave_by` is the deadline of an agent that says
-    /// goodbye.
+    /// Publishes a snapshot and logs the changes since the previous one. `leave_by` is the leave deadline, if the agent
+    /// is leaving.
     pub(super) fn publish(
         &mut self,
         machine: &Machine,
@@ -190,7 +190,7 @@ fn server_index(snapshot: &Snapshot) -> Option<u64> {
     snapshot.server.as_ref().map(|server| server.index)
 }
 
-/// The present state as readers see it.
+/// Builds a snapshot of the current state.
 fn snapshot(
     machine: &Machine,
     about: &Arc<About>,
@@ -223,7 +223,7 @@ fn dials(DialUse { in_flight, waiting, given_up }: DialUse) -> Vec<Use> {
     vec![under_way, Use { name: "dials_waiting", used: waiting, limit: waits, refused: given_up }]
 }
 
-/// Logs each member whose status or epoch has changed, or that is new, for those who follow one; others read the notices.
+/// Logs at debug level each member that is new or whose status or epoch changed. Notices summarise the same changes.
 fn log_changes(before: &Membership, after: &Membership) {
     for (id, member) in &after.members {
         let before = before.members.get(id);

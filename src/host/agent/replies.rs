@@ -1,4 +1,4 @@
-//! The clients that wait for an answer.
+//! Holds replies to clients until they can be sent.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,13 @@ use crate::{
     wire::MemberKeys,
 };
 
-/// An answer that waits for the end of the turn.
+/// A reply deferred until the end of the current event loop iteration.
 type Answer = Box<dyn FnOnce() + Send>;
 
-/// An answer that waits for the disk, and says so if the disk refuses.
+/// A reply deferred until a disk write finishes. It reports an error if the write fails.
 type DurableAnswer = Box<dyn FnOnce(Result<(), Unwritten>) + Send>;
 
-/// The replies that are still to be sent, by the event that each waits for.
+/// The pending replies, grouped by the event that each is waiting for.
 #[derive(Default)]
 pub(super) struct Replies {
     joins: BTreeMap<JoinId, oneshot::Sender<Vec<JoinOutcome>>>,
@@ -31,7 +31,7 @@ impl Replies {
         self.joins.insert(join, reply);
     }
 
-    /// Number of requests to join that wait for their end.
+    /// Returns the number of join requests in progress.
     pub(super) fn joins(&self) -> usize {
         self.joins.len()
     }
@@ -44,13 +44,13 @@ impl Replies {
         self.goodbyes.push(reply);
     }
 
-    /// Sends `answer` at the end of the turn: once the snapshot shows what was done, so that a client that asks next
-    /// sees it, and once everything that the answer depends on is on disk.
+    /// Sends `answer` at the end of this loop iteration. By then the snapshot shows the change, so the client's next
+    /// read sees it, and any state that the reply depends on is on disk.
     pub(super) fn await_turn<T: Send + 'static>(&mut self, reply: oneshot::Sender<T>, answer: T) {
         self.turn.push(Box::new(move || send(reply, answer)));
     }
 
-    /// Sends `answer` once what was done is on disk, or else that the disk has refused it.
+    /// Sends `answer` once the change is on disk, or an error if the write fails.
     pub(super) fn await_disk<T: Send + 'static, R: Send + 'static>(
         &mut self,
         reply: Reply<T, R>,
@@ -78,8 +78,8 @@ impl Replies {
         self.goodbyes.drain(..).for_each(|reply| send(reply, ()));
     }
 
-    /// Ends a turn: sends the answers that waited for it, and those that waited for the disk if it has nothing more to
-    /// write. `written` is `None` while it has.
+    /// Sends the replies deferred to the end of this loop iteration. Also sends those waiting for the disk, unless
+    /// `written` is `None` because a write is still in progress.
     pub(super) fn end_turn(&mut self, written: Option<&Result<(), Unwritten>>) {
         self.turn.drain(..).for_each(|answer| answer());
         if let Some(written) = written {

@@ -1,4 +1,5 @@
-//! Changes of the configuration while the agent runs, on SIGHUP and over the API: checked first, and made whole or not at all.
+//! Changes the configuration at run time, on SIGHUP or an API request. Each change is validated first and applied
+//! atomically.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::{
     token::Token,
 };
 
-/// The keeper of the configuration, over all lives of the agent.
+/// The owner of the live configuration. It outlives in-process restarts of the agent.
 #[derive(Debug)]
 pub(super) struct Keeper {
     sources: Sources,
@@ -26,7 +27,7 @@ pub(super) struct Keeper {
     hangups: Hangups,
 }
 
-/// A change that was checked, and is not made yet.
+/// A configuration change that has been validated but not yet applied.
 struct Checked {
     sources: Sources,
     config: Config,
@@ -35,10 +36,10 @@ struct Checked {
 }
 
 impl Keeper {
-    /// A keeper of `config`, which the sources have made; and the end of readers.
+    /// Creates the owner of `config`, which was built from `sources`, and returns it with a handle for readers.
     ///
     /// # Errors
-    /// The file of the token does not serve.
+    /// Fails if the API token file is unusable.
     pub(super) fn new(
         config: Config,
         sources: Sources,
@@ -50,7 +51,7 @@ impl Keeper {
         Ok((Self { sources, levels, in_use, requests, hangups }, configuration))
     }
 
-    /// Makes each change that is asked for, in the agent behind `handle`.
+    /// Applies each reload or override request to the agent behind `handle`.
     pub(super) async fn keep(&mut self, handle: &Handle) {
         loop {
             let (wanted, reply) = tokio::select! {
@@ -68,7 +69,7 @@ impl Keeper {
         let (sources, before) = (self.sources.clone(), self.in_use.borrow().clone());
         let reads = matches!(wanted, Wanted::Reading);
         let used = before.config.clone();
-        // A disk may be slow.
+        // Disk I/O may be slow, so it runs on a blocking thread.
         let checked = tokio::task::spawn_blocking(move || check(&used, &sources, wanted));
         let checked = checked.await.map_err(|error| error.to_string())??;
         let Checked { sources, config, token, mut changes } = checked;
@@ -80,13 +81,13 @@ impl Keeper {
         let waiting = changes.iter().filter(|change| change.waits).cloned().collect();
         let readings = before.readings + u64::from(reads);
         self.in_use.send_replace(Arc::new(InUse { config: Arc::new(config), token, waiting, readings }));
-        // Only who reads the file wants to hear what waits in it.
+        // Report changes that need a restart only for a reload, not for a run-time override.
         changes.retain(|change| reads || !change.waits);
         Ok(changes)
     }
 }
 
-/// Reads and checks everything that a start would.
+/// Builds the new configuration and validates it, including its token file, key file and providers, as at startup.
 fn check(used: &Config, sources: &Sources, wanted: Wanted) -> Result<Checked, String> {
     let sources = match wanted {
         Wanted::Reading => sources.reread(),
@@ -107,7 +108,7 @@ fn check(used: &Config, sources: &Sources, wanted: Wanted) -> Result<Checked, St
     Ok(Checked { sources, config, token, changes })
 }
 
-/// Says each change in one line.
+/// Logs one line per change, or the error.
 fn tell(changed: &Answered) {
     match changed {
         Ok(changes) if changes.is_empty() => tracing::info!("the configuration is read: nothing has changed"),

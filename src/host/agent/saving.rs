@@ -1,4 +1,4 @@
-//! Records on their way to the disk: one at a time, in another thread, and again if the disk refuses.
+//! Writes the node's persistent state to disk, one write at a time on a blocking thread, and retries failed writes.
 
 use std::{
     sync::Arc,
@@ -17,47 +17,46 @@ use crate::{
     state_dir::StateDir,
 };
 
-/// Pause before a record that the disk refused is tried again: short for an operator who has made room, and no load for
-/// a disk.
+/// Delay before a failed write is retried: short for an operator who has just freed space, but no load on the disk.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// A write that has ended.
+/// A finished write and its result.
 pub(super) struct Written {
     write: Write,
     result: Result<(), String>,
     took: Duration,
 }
 
-/// One write to the record of the node.
+/// One write of the node's persistent state.
 enum Write {
-    /// A record that the machine wants durable.
+    /// An update that the state machine needs to make durable.
     Save(Box<Save>),
-    /// The record of the node that follows this one.
+    /// The initial state of a new node that replaces this one after a reset.
     StartOver(Box<StartOver>),
 }
 
-/// The node that follows in this one's place, and the way back of the answer to the operator who wants it.
+/// A pending reset: the new node's state, and the reply channel if an operator requested the reset.
 struct StartOver {
     record: NodeRecord,
     reply: Option<Reply<NodeId, ResetRefused>>,
 }
 
-/// A record that the disk refused.
+/// A failed write that is waiting to be retried.
 struct Refused {
     save: Box<Save>,
     again_at: Instant,
 }
 
-/// Everything that is being written or waits for the disk.
+/// The writes that are in progress or queued.
 pub(super) struct Saving {
     state: Arc<StateDir>,
-    /// The write under way, at most one.
+    /// The write in progress; at most one.
     under_way: JoinSet<Written>,
     refused: Option<Refused>,
     resets: Vec<StartOver>,
-    /// Set once another node's record is on the disk; no record of this node may replace it.
+    /// True once a reset has put the new node's state on disk. This node's state must not overwrite it.
     starts_over: bool,
-    /// Writes so far.
+    /// Write statistics since the agent started.
     pub(super) writes: Writes,
 }
 
@@ -73,28 +72,28 @@ impl Saving {
         }
     }
 
-    /// The time at which a refused record is to be tried again.
+    /// Returns the time at which a failed write should be retried.
     pub(super) fn due(&self) -> Option<Instant> {
         let refused = self.refused.as_ref().filter(|_| self.is_idle() && !self.starts_over);
         refused.map(|refused| refused.again_at)
     }
 
-    /// True while nothing is being written.
+    /// Returns true if no write is in progress.
     pub(super) fn is_idle(&self) -> bool {
         self.under_way.is_empty()
     }
 
-    /// True if the next life in this process is that of another node.
+    /// Returns true if a reset has been persisted, so that the agent will restart as a new node.
     pub(super) fn starts_over(&self) -> bool {
         self.starts_over
     }
 
-    /// Makes this node forget everything, once the record of the node that follows it is on disk.
+    /// Queues a reset. It takes effect once `record`, the new node's state, is on disk.
     pub(super) fn start_over(&mut self, record: NodeRecord, reply: Option<Reply<NodeId, ResetRefused>>) {
         self.resets.push(StartOver { record, reply });
     }
 
-    /// Begins the next write unless one is under way. Returns true if one is under way then.
+    /// Starts the next write unless one is in progress. Returns true if a write is now in progress.
     pub(super) fn begin(&mut self, machine: &mut Machine, now: Instant) -> bool {
         if self.is_idle() {
             let Some(write) = self.next(machine, now) else { return false };
@@ -103,12 +102,12 @@ impl Saving {
         true
     }
 
-    /// Waits for the write under way; `None` if there is none. May be dropped and called again.
+    /// Waits for the write in progress, or returns `None` if there is none. Cancel-safe.
     pub(super) async fn ended(&mut self) -> Option<Written> {
         self.under_way.join_next().await?.ok()
     }
 
-    /// Takes in how a write ended.
+    /// Handles the result of a finished write.
     pub(super) fn take(
         &mut self,
         written: Written,
@@ -125,7 +124,7 @@ impl Saving {
         }
     }
 
-    /// The disk's answer to everything that was done so far; `None` while it is writing.
+    /// Returns whether all changes so far were persisted, or `None` while a write is in progress.
     pub(super) fn outcome(&self, machine: &Machine) -> Option<Result<(), Unwritten>> {
         if !self.is_idle() {
             return None;
@@ -138,7 +137,7 @@ impl Saving {
         Some(unwritten.map_or(Ok(()), |why| Err(Unwritten(why))))
     }
 
-    /// The next write: an operator's first, and nothing after that.
+    /// Returns the next write. A reset has priority, and nothing more is written once it has succeeded.
     fn next(&mut self, machine: &mut Machine, now: Instant) -> Option<Write> {
         if self.starts_over {
             return None;
@@ -193,7 +192,8 @@ impl Saving {
         }
     }
 
-    /// If the disk refuses, this node stays the one it is, and the operator may ask again.
+    /// Handles the result of writing a reset. If the write failed, the node keeps its identity and the operator can
+    /// retry.
     fn take_start_over(&mut self, next: StartOver, result: Result<(), String>, replies: &mut Replies) {
         let StartOver { record, reply } = next;
         self.starts_over = result.is_ok();

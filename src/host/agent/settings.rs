@@ -1,4 +1,4 @@
-//! The settings of the core, as the configuration has them.
+//! Derives the core's settings from the agent's configuration.
 
 use std::{net::SocketAddr, num::NonZeroU16};
 
@@ -56,7 +56,7 @@ pub(super) fn founding(
     }
 }
 
-/// The driver of the server beside the agent, and the addresses of it that the agent announces.
+/// Returns the local server's driver and the endpoints that the agent announces for it, if `--server` is set.
 pub(super) fn driver(config: &Config, settings: &Settings) -> Option<(Box<dyn Driver>, Endpoints)> {
     let own = &settings.metadata.endpoints;
     config
@@ -65,7 +65,7 @@ pub(super) fn driver(config: &Config, settings: &Settings) -> Option<(Box<dyn Dr
         .map(|server| (server.driver(own, &config.server_tls, Some(&settings.key)), own.clone()))
 }
 
-/// The rules by which members of the server come and go.
+/// Returns the policy for adding and removing members of the server's cluster.
 pub(super) fn policy(config: &Config) -> Policy {
     Policy {
         voters: config.voters,

@@ -1,4 +1,4 @@
-//! The talk about the members of servers, as the core passes it between the machine, the reporter and the API.
+//! Routes membership RPCs between the state machine, the API and the reporter (the task that manages the local server).
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -14,12 +14,12 @@ use crate::{
     reporter::{Answering, Wished},
 };
 
-/// Wishes that wait for the reporter: a person says few.
+/// Capacity of the queue of membership change requests. It is small because operators issue few.
 pub(super) const QUEUE: usize = 8;
 
-/// Clients that wait for the answers of other nodes.
+/// The in-flight membership RPCs, with the clients that are waiting for other nodes to respond.
 pub(super) struct Talks {
-    /// The reporter, which answers wishes where the leader is beside this agent.
+    /// The channel to the reporter task, which handles membership change requests if the local server is the leader.
     reporter: mpsc::Sender<Wished>,
     surveys: BTreeMap<u64, oneshot::Sender<BTreeMap<NodeId, Account>>>,
     wishes: BTreeMap<u64, oneshot::Sender<Outcome>>,
@@ -30,7 +30,7 @@ impl Talks {
         Self { reporter, surveys: BTreeMap::new(), wishes: BTreeMap::new() }
     }
 
-    /// Does what is asked for.
+    /// Handles a membership command from a local client.
     pub(super) fn take(
         &mut self,
         command: CouncilCommand,
@@ -72,7 +72,7 @@ impl Talks {
         }
     }
 
-    /// Takes in what the machine has to say.
+    /// Handles a membership RPC event from the state machine.
     pub(super) fn act(&mut self, event: Event, machine: &mut Machine, now: Instant) {
         match event {
             Event::Surveyed(number, mut accounts) => {

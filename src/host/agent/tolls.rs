@@ -1,6 +1,6 @@
-//! The core's time by the source of streams: whoever has had more than its share of late is not heard until that is paid off, so
-//! that no host keeps this one from hearing the others. Datagrams are not counted: their sources can be forged, and whoever
-//! forges a member's would silence it.
+//! Limits event-loop time per TCP source. A source that recently exceeded its share is refused until its allowance
+//! refills, so one host cannot starve the others. Datagrams are not counted, because an attacker could spoof a member's
+//! address to get that member blocked.
 
 use std::{
     collections::BTreeMap,
@@ -12,28 +12,28 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::budget::{Use, source};
 
-/// Time that a source may take at once: the join of a node that knows 10,000 takes half of it.
+/// Burst allowance of CPU time per source. A join by a node that knows 10,000 members uses half of it.
 const AT_ONCE: Duration =
     if cfg!(debug_assertions) { Duration::from_secs(8) } else { Duration::from_secs(1) };
-/// Part of the time that a source may take in the long run: a quarter.
+/// Divisor for a source's sustained share of event-loop time: a quarter.
 const SHARE: u32 = 4;
-/// Time that one turn of the core should take at most: whoever waits for it, a probe or a client, is answered within the time of a
-/// round trip.
+/// Target maximum duration of one event loop iteration, so that probes and clients wait no longer than a network round
+/// trip.
 const TURN: Duration = Duration::from_millis(20);
-/// Number of sources with an account. Whoever owes least makes room.
+/// Maximum number of tracked sources. When the table is full, the one with the least recent usage is evicted.
 const ACCOUNTS: usize = 1_024;
-/// Time between two lines in the log.
+/// Minimum interval between log messages.
 const TOLD_EVERY: Duration = Duration::from_secs(60);
 
-/// Debts of the sources.
+/// A leaky-bucket limiter of event-loop CPU time per source address.
 #[derive(Debug, Default)]
 pub(super) struct Tolls {
     debts: BTreeMap<IpAddr, Debt>,
     refused: u64,
     told: Option<Instant>,
-    /// The longest turn since the start.
+    /// The longest event loop iteration since the agent started.
     longest: Duration,
-    /// Number of turns that were longer than they should be.
+    /// Number of event loop iterations that exceeded the target duration.
     long_turns: u64,
 }
 
@@ -44,14 +44,14 @@ struct Debt {
 }
 
 impl Debt {
-    /// The rest of it now.
+    /// Returns the CPU time still counted against the source at `now`.
     fn left(&self, now: Instant) -> Duration {
         self.owed.saturating_sub(now.saturating_duration_since(self.at) / SHARE)
     }
 }
 
 impl Tolls {
-    /// True if a source is heard now.
+    /// Returns true if the source is within its allowance, so that its request should be handled.
     pub(super) fn admit(&mut self, from: IpAddr, now: Instant) -> bool {
         let debt = self.debts.get(&source(from)).map(|debt| debt.left(now));
         if debt.is_none_or(|debt| debt < AT_ONCE) {
@@ -69,7 +69,7 @@ impl Tolls {
         false
     }
 
-    /// Writes down the time that a source has taken since `began`.
+    /// Charges a source for the CPU time used since `began`.
     pub(super) fn charge(&mut self, from: IpAddr, began: Took, now: Instant) {
         let took = began.elapsed();
         let from = source(from);
@@ -90,13 +90,13 @@ impl Tolls {
         }
     }
 
-    /// Takes note of the time that a turn of the core took.
+    /// Records the duration of one event loop iteration.
     pub(super) fn note_turn(&mut self, took: Duration) {
         self.longest = self.longest.max(took);
         self.long_turns += u64::from(took > TURN);
     }
 
-    /// Debt of the greatest debtor, and the longest turn.
+    /// Returns the usage of the heaviest source and the duration of the longest loop iteration, for metrics.
     pub(super) fn use_now(&self, now: Instant) -> [Use; 2] {
         let most = self.debts.values().map(|debt| debt.left(now)).max().unwrap_or_default();
         let ms = |time: Duration| usize::try_from(time.as_millis()).unwrap_or(usize::MAX);
@@ -112,7 +112,7 @@ impl Tolls {
     }
 }
 
-/// A moment on the clock of this thread, which stands still while others have the processor.
+/// A reading of this thread's CPU clock, which does not advance while the thread is descheduled.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Took(Duration);
 

@@ -1,4 +1,4 @@
-//! Requests from inside this process: what each asks of the machine, and when it is answered.
+//! Handles in-process commands: passes each to the state machine and schedules its reply.
 
 use std::{sync::Arc, time::Instant};
 
@@ -15,24 +15,24 @@ use crate::{
     snapshot::{Clock, Versions},
 };
 
-/// Requests of operators to join that may be under way: with 64 addresses each, as many as are remembered.
+/// Maximum number of concurrent join requests. At 64 addresses each, they fill the list of remembered join addresses.
 const MAX_JOINS: usize = 16;
-/// Answer to one more.
+/// Error for a join request that exceeds the concurrency limit.
 const TOO_MANY_JOINS: &str =
     "not dialled: too many requests to join are under way; ask again in a few seconds";
 
 impl Core {
-    /// The channel on which the reporter publishes the local server's health.
+    /// Returns the channel on which the local server's health is published.
     pub(crate) fn server_health(&self) -> watch::Sender<ServerHealth> {
         self.publisher.server_health.clone()
     }
 
-    /// The channel on which the members' agent versions are published.
+    /// Returns the channel on which the members' agent versions are published.
     pub(crate) fn versions(&self) -> watch::Sender<Arc<Versions>> {
         self.publisher.versions.clone()
     }
 
-    /// Takes in one request.
+    /// Handles one command.
     #[expect(clippy::too_many_lines, reason = "one table: a few lines a request")]
     pub(super) fn take_command(&mut self, command: Command, now: Instant) {
         match command {
@@ -128,12 +128,12 @@ impl Core {
         }
     }
 
-    /// Translates the former id of a migrated member.
+    /// Maps a migrated member's former id to its current id. Other ids are returned unchanged.
     fn current_id(&self, id: NodeId) -> NodeId {
         former_id::resolve(self.machine.membership(), id)
     }
 
-    /// The person who says something now.
+    /// Returns the author and timestamp for an operator directive issued now.
     fn speaker(&self, by: Option<PersonName>, now: Instant) -> Speaker {
         let moment = Clock { instant: now, wall: self.about.started.wall_at(now) };
         Speaker { by: by.map(SpeakerName), at_ms: moment.unix_ms() }
