@@ -1,6 +1,6 @@
-//! Accounts of what strangers may have of this agent: one for each source, and one for all. Whoever takes from one holds it until
-//! the value is dropped. No account is locked: each is a counter, and a source is known by the digest of its address, so that
-//! there are as many accounts however many sources there are.
+//! Limits the resources that untrusted peers can consume, with a quota per source and a total quota. A reservation is
+//! released when its guard is dropped. The quotas are lock-free counters, and source addresses are hashed into a fixed
+//! number of buckets, so memory use does not depend on the number of sources.
 
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -12,12 +12,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Number of accounts of sources. Two sources share one by chance only: the digest is keyed.
+/// Number of per-source buckets. The hash is keyed, so an attacker cannot force two sources to share one.
 const ACCOUNTS: usize = 512;
-/// Time between two lines in the log about one budget; what was refused in between is counted.
+/// Minimum interval between log messages about one quota. Rejections in between are only counted.
 const TOLD_EVERY: Duration = Duration::from_secs(60);
 
-/// One thing of which there is not enough for everybody.
+/// A quota on one scarce resource, with a total limit and a per-source limit.
 #[derive(Debug)]
 pub struct Budget {
     name: &'static str,
@@ -30,30 +30,30 @@ pub struct Budget {
     telling: Seldom,
 }
 
-/// State of a budget, for readers.
+/// The current usage of a quota, for metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Use {
-    /// Name of the budget, as metrics have it.
+    /// The quota's name in metrics.
     pub name: &'static str,
-    /// Part of it that is taken.
+    /// The amount in use.
     pub used: usize,
-    /// All of it.
+    /// The total limit.
     pub limit: usize,
-    /// Number of times that there was not enough, since the start.
+    /// Number of rejected reservations since the agent started.
     pub refused: u64,
 }
 
-/// The reason for which there was not enough.
+/// The limit that caused a reservation to be rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Short {
-    /// The source has its share.
+    /// The per-source limit would be exceeded.
     Source,
-    /// All of it is taken.
+    /// The total limit would be exceeded.
     All,
 }
 
 impl Budget {
-    /// A budget of `limit`, of which one source may have `share`.
+    /// Creates a quota with a total of `limit`, of which one source may use at most `share`.
     pub(crate) fn new(name: &'static str, limit: usize, share: usize) -> Arc<Self> {
         let accounts = (0..ACCOUNTS).map(|_| AtomicUsize::new(0)).collect();
         Arc::new(Self {
@@ -68,7 +68,7 @@ impl Budget {
         })
     }
 
-    /// Takes `amount` for a source, or tells the log why not.
+    /// Reserves `amount` for a source. A rejection is counted, and logged at a limited rate.
     pub(crate) fn take(self: &Arc<Self>, from: IpAddr, amount: usize) -> Result<Held, Short> {
         let mut held = Held { budget: self.clone(), account: self.account(from), amount: 0 };
         held.grow(from, amount).map(|()| held)
@@ -94,18 +94,18 @@ impl Budget {
         short
     }
 
-    /// State of it.
+    /// Returns the quota's current usage.
     pub(crate) fn use_now(&self) -> Use {
         let used = self.used.load(Ordering::Relaxed);
         Use { name: self.name, used, limit: self.limit, refused: self.refused.load(Ordering::Relaxed) }
     }
 }
 
-/// A line of the log that is written once a minute at most, whoever has reason to.
+/// A thread-safe rate limiter that allows one log message per minute.
 #[derive(Debug)]
 pub(crate) struct Seldom {
     begun: Instant,
-    /// Milliseconds after `begun` at which it was last written, and one more.
+    /// Time of the last message in milliseconds since `begun`, plus one so that 0 means never.
     told: AtomicU64,
 }
 
@@ -116,7 +116,7 @@ impl Default for Seldom {
 }
 
 impl Seldom {
-    /// True if it is time to write it; the caller does.
+    /// Returns true if the caller may log now, and if so starts the next interval.
     pub(crate) fn is_due(&self) -> bool {
         let at = u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1);
         let told = self.told.load(Ordering::Relaxed);
@@ -125,7 +125,8 @@ impl Seldom {
     }
 }
 
-/// Source of a packet: an address, or the network that one host is given whole.
+/// Returns the key by which a source is rate-limited: its IPv4 address, or its IPv6 /64 prefix, because one host often
+/// has a whole /64.
 pub(crate) fn source(from: IpAddr) -> IpAddr {
     match from.to_canonical() {
         IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() & !u128::from(u64::MAX)).into()),
@@ -133,7 +134,7 @@ pub(crate) fn source(from: IpAddr) -> IpAddr {
     }
 }
 
-/// A part of a budget; given back when this is dropped.
+/// A reservation from a quota, released on drop.
 #[derive(Debug)]
 pub struct Held {
     budget: Arc<Budget>,
@@ -142,7 +143,7 @@ pub struct Held {
 }
 
 impl Held {
-    /// Takes more.
+    /// Increases the reservation by `more`, unless that would exceed a limit.
     pub(crate) fn grow(&mut self, from: IpAddr, more: usize) -> Result<(), Short> {
         let Budget { limit, share, used, accounts, .. } = &*self.budget;
         let account = &accounts[self.account];

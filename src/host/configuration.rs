@@ -1,4 +1,4 @@
-//! The configuration in use, which may change while the agent runs: the end of those who read it, and ask for a change.
+//! Provides a handle for reading the live configuration and requesting changes to it while the agent runs.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,43 +10,43 @@ use crate::{
     token::Token,
 };
 
-/// Requests for a change that wait; one is carried out within milliseconds.
+/// Capacity of the queue of change requests. Each is handled within milliseconds.
 const QUEUE: usize = 16;
 
-/// The configuration at one moment.
+/// A snapshot of the live configuration.
 #[derive(Debug)]
 pub struct InUse {
-    /// The values.
+    /// The settings in effect.
     pub config: Arc<Config>,
-    /// The token of `--http-token-file`.
+    /// The API token read from `--http-token-file`.
     pub token: Option<Token>,
-    /// Changes that wait for a restart.
+    /// Changes that take effect only after a restart.
     pub waiting: Vec<Change>,
-    /// Number of times that the file was read.
+    /// Number of times the configuration has been loaded, including at startup.
     pub readings: u64,
 }
 
-/// A change that somebody wants.
+/// A requested change to the live configuration.
 #[derive(Debug)]
 pub enum Wanted {
-    /// The file is read again.
+    /// Reload the config file.
     Reading,
-    /// Tags are set, or taken away, and the log has another level.
+    /// Override tags or the log level at run time.
     Saying {
-        /// The tags.
+        /// The tags to set. A value of `None` removes the tag.
         tags: BTreeMap<TagKey, Option<String>>,
-        /// The level, as text.
+        /// The new log level, unparsed.
         log_level: Option<String>,
     },
 }
 
-/// The answer to a request: the changes, or the reason for which everything stays as it is.
+/// The result of a change request: the changed settings, or the reason why nothing was changed.
 pub type Answered = Result<Vec<Change>, String>;
 
-/// A request for a change, and the way back of its answer.
+/// A configuration change request and its reply channel.
 pub(crate) type Request = (Wanted, oneshot::Sender<Answered>);
 
-/// The end of readers.
+/// A handle for reading the live configuration and requesting changes.
 #[derive(Debug, Clone)]
 pub struct Configuration {
     in_use: watch::Receiver<Arc<InUse>>,
@@ -54,12 +54,12 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// One that nobody changes: that of an agent inside another program.
+    /// Creates a configuration that cannot change, for an agent embedded in another program.
     pub fn fixed(config: Arc<Config>, token: Option<Token>) -> Self {
         Self::new(config, token).0
     }
 
-    /// One that whoever has the other ends changes.
+    /// Creates a changeable configuration. Also returns the sender of updates and the receiver of change requests.
     pub(crate) fn new(
         config: Arc<Config>,
         token: Option<Token>,
@@ -70,22 +70,22 @@ impl Configuration {
         (Self { in_use, requests }, changes, requested)
     }
 
-    /// The present one.
+    /// Returns the current configuration.
     pub fn now(&self) -> Arc<InUse> {
         self.in_use.borrow().clone()
     }
 
-    /// Completes once the file was read more often than this.
+    /// Waits until the configuration has been loaded more than `readings` times.
     pub(crate) async fn read_after(&mut self, readings: u64) {
         if self.in_use.wait_for(|now| now.readings > readings).await.is_err() {
             std::future::pending().await
         }
     }
 
-    /// Asks for a change.
+    /// Requests a reload or a run-time override, and returns the resulting changes.
     ///
     /// # Errors
-    /// The reason for which everything stays as it is.
+    /// Returns the reason why the configuration was left unchanged.
     pub async fn change(&self, wanted: Wanted) -> Answered {
         let embedded =
             |_| "this agent runs inside another program: change its configuration there".to_owned();

@@ -1,4 +1,5 @@
-//! The limit of file descriptors: 1,024 by default, for reasons of `select` alone; a program may ask for more.
+//! Manages the file descriptor limit. The default of 1,024 exists only for the sake of `select`, and a process may
+//! raise it.
 
 use std::{
     io,
@@ -8,10 +9,10 @@ use std::{
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::io::{Interest, unix::AsyncFd};
 
-/// The number that is asked for: more than all queues and connections of the agent together.
+/// The file descriptor limit to request: more than all of the agent's queues and connections need together.
 const ENOUGH: u64 = 16_384;
 
-/// Raises the limit as far as the program may, up to [`ENOUGH`]. For a program of its own, not for an agent inside another.
+/// Raises the soft limit to [`ENOUGH`], or to the hard limit if that is lower. Not for use in an embedded agent.
 pub(crate) fn raise() {
     let mut limit = getrlimit(Resource::Nofile);
     let wanted = limit.maximum.unwrap_or(ENOUGH).min(ENOUGH);
@@ -23,12 +24,12 @@ pub(crate) fn raise() {
     }
 }
 
-/// The limit.
+/// Returns the current soft limit on file descriptors.
 pub(crate) fn allowed() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(ENOUGH)
 }
 
-/// Has the runtime watch the owner of a descriptor for something to read, and for nothing else.
+/// Registers a file descriptor with the runtime, for read readiness only.
 #[expect(
     deprecated,
     reason = "deprecated because a caller may close the descriptor early; here `owner` is kept, and it stays open"

@@ -1,4 +1,4 @@
-//! Replacement of a file: after a crash at any moment either the old or the new one is there, whole.
+//! Replaces files atomically: after a crash at any point, either the old or the new file exists, intact.
 
 use std::{
     fs::{self, File, OpenOptions, Permissions},
@@ -9,47 +9,46 @@ use std::{
 
 use rustix::fs::OFlags;
 
-/// Puts `bytes` in the place of `path`; durable when it returns. The new file has `mode`, and the owner and group of the old one
-/// where the system allows that.
+/// Atomically and durably replaces the file at `path` with `bytes`. The new file has `mode`, and keeps the old file's
+/// owner and group if permitted.
 ///
-/// The bytes go to a file beside it under a name of this program's own, which is synced and renamed over the old one; then
-/// the directory is synced.
+/// Writes a temporary file in the same directory, syncs it, renames it over the old file, and then syncs the directory.
 ///
 /// # Errors
-/// The system's, from the first step that it refuses.
+/// Returns the I/O error of the first step that fails.
 pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    // A first one has none before it.
+    // The file may not exist yet.
     let old = fs::symlink_metadata(path).ok();
     let owners = old.map(|old| (old.uid(), old.gid()));
     replace_in(&System { mode, owners }, path, bytes)
 }
 
-/// The place beside `path` in which its next content is put together. The name is of a kind that no person gives to a file, so
-/// that nothing of theirs is ever overwritten: `keys.new` and `keys~` are names for the next keys.
+/// Returns the temporary file name used to replace `path`. The name is deliberately unusual, so that it never
+/// overwrites an operator's own file such as `keys.new` or `keys~`.
 pub(crate) fn beside(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     path.with_file_name(format!(".{}.chronik-agent", name.trim_start_matches('.')))
 }
 
-/// The steps that are asked of the system, so that a test can crash between any two.
+/// The file system operations needed for an atomic replacement, abstracted so that tests can crash between any two.
 trait Files {
     /// A file being written.
     type File;
-    /// An empty file, in place of whatever had that name.
+    /// Creates an empty file, truncating any existing file at `path`.
     fn create(&self, path: &Path) -> io::Result<Self::File>;
     fn write(&self, file: &mut Self::File, bytes: &[u8]) -> io::Result<()>;
-    /// Returns once the bytes written would be there after a power failure.
+    /// Syncs the file, so that its content survives a power failure.
     fn sync(&self, file: &Self::File) -> io::Result<()>;
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Returns once the names in `dir` would be there after a power failure.
+    /// Syncs the directory, so that its entries survive a power failure.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 }
 
-/// The file system.
+/// The real file system.
 struct System {
     /// Mode of new files.
     mode: u32,
-    /// Owner and group that they are to have.
+    /// The user and group ids to give new files.
     owners: Option<(u32, u32)>,
 }
 
@@ -59,14 +58,14 @@ impl Files for System {
     fn create(&self, path: &Path) -> io::Result<File> {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(self.mode);
-        // A link at that name is not ours, and could lead anywhere.
+        // Do not follow a symlink: the agent did not create it, and it could point anywhere.
         let file = options.custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(path)?;
         if let Some((owner, group)) = self.owners {
-            // Only root may give a file away. Whoever may not has a file of its own then, which it can read all the same.
+            // Only root may change a file's owner. On failure the file stays owned by this user, who can still read it.
             fchown(&file, Some(owner), None).ok();
             fchown(&file, None, Some(group)).ok();
         }
-        // One that a crash has left behind may have another mode; and a change of owner takes some bits away.
+        // A file left behind by a crash may have a different mode, and changing the owner clears some mode bits.
         file.set_permissions(Permissions::from_mode(self.mode))?;
         Ok(file)
     }
@@ -108,7 +107,7 @@ mod tests {
 
     use super::*;
 
-    /// The effect of a step on the names.
+    /// A change to a directory entry.
     #[derive(Clone)]
     enum Naming {
         Create(PathBuf, usize),
@@ -121,27 +120,27 @@ mod tests {
         synced: bool,
     }
 
-    /// A disk that keeps whatever was synced. Of the rest it may keep the names up to any step, and any beginning of a
-    /// file, or zeros of its length.
+    /// A simulated disk on which synced data survives a power failure. Of unsynced data, it may keep any prefix of the
+    /// directory changes, and for each file any prefix of its content or the same number of zeros.
     #[derive(Default)]
     struct Disk {
         contents: RefCell<Vec<Content>>,
         durable: RefCell<BTreeMap<PathBuf, usize>>,
         namings: RefCell<Vec<Naming>>,
         steps_left: Cell<usize>,
-        /// Set in the mutant: files are not synced.
+        /// True to skip syncing files, which shows that the test detects that bug.
         forgetful: bool,
     }
 
     impl Disk {
-        /// Does the next step, or fails as the power does before it.
+        /// Counts one operation, or fails if the simulated power failure happens before it.
         fn step(&self) -> io::Result<()> {
             let left = self.steps_left.get().checked_sub(1);
             self.steps_left.set(left.ok_or_else(|| io::Error::other("power failure"))?);
             Ok(())
         }
 
-        /// Every content that may be found under `path` after a power failure now.
+        /// Returns every content that `path` could have after a power failure at this point.
         fn found(&self, path: &Path) -> BTreeSet<Option<Vec<u8>>> {
             let mut names = self.durable.borrow().clone();
             let mut found = self.readings(names.get(path));
@@ -215,8 +214,8 @@ mod tests {
 
     const STEPS: usize = 5;
 
-    /// Every content that may be found after a power failure before step `steps` of the second write, and `true` if
-    /// that write was reported as done.
+    /// Simulates a power failure after `steps` operations of a second write. Returns every content that the file could
+    /// have, and whether that write reported success.
     fn after(steps: usize, forgetful: bool) -> (BTreeSet<Option<Vec<u8>>>, bool) {
         let disk = Disk { forgetful, ..Disk::default() };
         let path = Path::new("/state/node.json");

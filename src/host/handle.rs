@@ -1,4 +1,4 @@
-//! The client's end of the running agent, inside this process: the latest snapshot, and a way to send requests.
+//! Provides the in-process client of a running agent, which reads the latest snapshot and sends commands.
 
 mod configuring;
 mod council;
@@ -28,196 +28,196 @@ pub use self::{
 
 pub use crate::compat::handle::*;
 
-/// The way back of an answer that depends on the disk: `Refused` holds an `R`.
+/// The reply channel for a command that must be persisted. `R` is the error type if the command is rejected.
 pub type Reply<T, R = Infallible> = oneshot::Sender<Result<T, NotDone<R>>>;
 
-/// A request to the agent.
+/// A request to the agent's event loop.
 #[derive(Debug)]
 pub enum Command {
     /// Contact these addresses now, and keep them as seeds.
     Join {
-        /// The addresses.
+        /// The gossip addresses to contact.
         addrs: Vec<SocketAddr>,
-        /// The outcome for each, once all contacts have ended.
+        /// The outcome for each address, sent once all attempts have finished.
         reply: oneshot::Sender<Vec<JoinOutcome>>,
     },
-    /// The co-located server's report of itself. Repeated, it is the server's heartbeat.
+    /// Record the local server's status report. Repeated reports serve as its heartbeat.
     Attest {
-        /// The report.
+        /// The local server's status report.
         report: ServerReport,
-        /// Answered once the report is taken in, and on disk if that matters.
+        /// The reply, sent once the report is processed and, if necessary, persisted.
         reply: Reply<()>,
     },
-    /// The co-located server asks what to do. That it is told to bootstrap is noted before it is.
+    /// Get the decision for the local server. A `bootstrap` decision is recorded on disk before it is returned.
     Ask {
-        /// The id that it gives, if it gives one.
+        /// The server's id, if it provides one.
         server_id: Option<ServerId>,
-        /// Answered once the note is on disk.
+        /// The decision, sent once the request is recorded on disk.
         reply: Reply<Decision>,
     },
-    /// The co-located server is started now.
+    /// Record that the local server is about to be started.
     Begin {
-        /// Its report of itself, as of this moment.
+        /// The local server's current status report.
         report: ServerReport,
-        /// The decision by which it is started, once that it begins is on disk.
+        /// The decision under which the server starts, sent once the start is recorded on disk.
         reply: Reply<Decision>,
     },
-    /// The co-located server takes back what it reported about its group.
+    /// Withdraw the local server's earlier report about its cluster.
     Retract {
-        /// Answered once that is on disk.
+        /// The reply, sent once the withdrawal is on disk.
         reply: Reply<()>,
     },
-    /// The co-located server as its driver has just seen it.
+    /// Record the driver's latest observation of the local server.
     See {
-        /// The server for readers.
+        /// The server's state, as published in snapshots.
         seen: Box<Seen>,
-        /// Set if it gave no answer several times.
+        /// True if the server failed several polls in a row, or is in the wrong cluster.
         is_silent: bool,
-        /// Its own list of voters, while that is to be compared with the one that counts here.
+        /// The server's own voter list, if it keeps differing from the one that the agent has accepted.
         list: Option<EstablishedReport>,
     },
-    /// A request about the members of the servers.
+    /// A request about the membership of the server's cluster.
     Council(CouncilCommand),
-    /// A request that comes of another configuration.
+    /// A request caused by a configuration change.
     Configure(ConfigureCommand),
-    /// An operator's word on the clusters of this name.
+    /// An operator directive to keep or retire one of the clusters that have this cluster name.
     Resolve {
-        /// The cluster.
+        /// The id of the cluster to keep or retire.
         cluster_id: ClusterId,
-        /// Verdict on it.
+        /// The operator's choice: keep or retire.
         verdict: Verdict,
-        /// The operator's name, if he gave it.
+        /// The operator's name, if given.
         by: Option<PersonName>,
-        /// Answered once it is on disk or refused.
+        /// The reply, sent once the directive is persisted or rejected.
         reply: Reply<(), ResolveRefused>,
     },
-    /// An operator's word that somebody is gone for good.
+    /// An operator directive that declares a node or address permanently gone.
     Vouch {
-        /// Node or address that is gone.
+        /// The node or address that is gone.
         gone: Gone,
-        /// The operator's name, if he gave it.
+        /// The operator's name, if given.
         by: Option<PersonName>,
-        /// Answered once it is on disk or refused.
+        /// The reply, sent once the directive is persisted or rejected.
         reply: Reply<(), VouchRefused>,
     },
-    /// An operator's word that a failed or left member is to be gone from every view.
+    /// An operator directive to remove a failed or departed member from every node's member list.
     Forget {
-        /// The member.
+        /// The member to remove.
         id: NodeId,
-        /// The operator's name, if he gave it.
+        /// The operator's name, if given.
         by: Option<PersonName>,
-        /// True if it goes on counting; answered once that is on disk or refused.
+        /// The reply, sent once persisted or rejected: true if the member still counts as a server in bootstrap.
         reply: Reply<bool, ForgetRefused>,
     },
-    /// The co-located server's report that its group exists, and who votes in it.
+    /// Record the local server's report that its cluster exists, and who its voters are.
     Establish {
-        /// The report.
+        /// The cluster's id and voters, as reported by the server.
         report: EstablishedReport,
-        /// Answered once the report is on disk or refused.
+        /// The reply, sent once the report is persisted or rejected.
         reply: Reply<(), ReportRefused>,
     },
-    /// An operator's choice of the founders, against what is known.
+    /// An operator directive that forces a bootstrap with the given founders.
     Override {
-        /// The founders.
+        /// The nodes that will bootstrap the new cluster.
         founders: BTreeSet<NodeId>,
-        /// The consent to found beside an established cluster.
+        /// The operator's consent to data loss, required if a cluster is already established.
         data_loss: DataLoss,
-        /// The operator's name, if he gave it.
+        /// The operator's name, if given.
         by: Option<PersonName>,
         /// The new cluster's id.
         reply: Reply<ClusterId, OverrideRefused>,
     },
-    /// An operator's request that this node forget its cluster.
+    /// An operator's request that this node forget its cluster and restart as a new node.
     Reset {
-        /// The consent to forget an established cluster.
+        /// The operator's consent to data loss, required if the cluster is established.
         data_loss: DataLoss,
-        /// The operator's name, if he gave it.
+        /// The operator's name, if given.
         by: Option<PersonName>,
-        /// The new id, under which the agent stops and starts as a new node.
+        /// The new node id, under which the agent restarts.
         reply: Reply<NodeId, ResetRefused>,
     },
-    /// The keys to use from now on, or the reason why they stay as they are.
+    /// Replace the gossip keyring, or record why the key file could not be loaded.
     SetKeyring {
-        /// The keys.
+        /// The new keyring, or the load error.
         keyring: Result<Keyring, String>,
-        /// Answered once they are in use.
+        /// The reply, sent once the keyring is in use.
         reply: oneshot::Sender<()>,
     },
     /// Ask every member for the state of its keyring.
     Keys {
-        /// The change that each member is to make first.
+        /// A keyring change for each member to apply first.
         change: Option<KeyChange>,
-        /// The answers, once all members have given one; `None` if this agent has no keys.
+        /// The members' responses, sent once all have arrived; `None` if gossip is not encrypted.
         reply: oneshot::Sender<Option<Vec<MemberKeys>>>,
     },
-    /// Say goodbye at this address, to go on at another.
+    /// Leave the cluster at the current address, in order to rejoin at a new one.
     Move,
-    /// Say goodbye and stop.
+    /// Leave the cluster gracefully and stop.
     Leave {
-        /// Answered once the goodbye is said.
+        /// The reply, sent once the leave has been announced.
         reply: oneshot::Sender<()>,
     },
 }
 
-/// An operator's verdict on a cluster.
+/// An operator's choice to keep or retire a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is the one that is meant, and the others of this name are given up.
+    /// Keep this cluster, and retire all others with the same name.
     Keep,
-    /// It is over.
+    /// Retire this cluster.
     Over,
 }
 
-/// The outcome of the contact to one address.
+/// The outcome of a join attempt to one address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinOutcome {
-    /// The address.
+    /// The address that was contacted.
     pub addr: SocketAddr,
-    /// The reason why it failed; `None` if it worked. A contact with oneself is a failure.
+    /// The error, or `None` on success. Reaching this node itself counts as a failure.
     pub error: Option<String>,
 }
 
-/// A cheap, cloneable hold on the running agent.
+/// A cheaply cloneable handle for querying and controlling a running agent.
 #[derive(Debug, Clone)]
 pub struct Handle {
     snapshots: watch::Receiver<Arc<Snapshot>>,
     commands: mpsc::Sender<Command>,
-    /// Written by the reporter before each [`Command::See`].
+    /// The local server's health, updated before each [`Command::See`].
     pub(crate) server_health: watch::Sender<ServerHealth>,
-    /// Updated before each snapshot with other members.
+    /// The members' agent versions, updated before each snapshot in which the membership changed.
     pub(crate) versions: watch::Sender<Arc<Versions>>,
 }
 
 impl Handle {
-    /// A handle on the agent that publishes these snapshots and takes these commands.
+    /// Creates a handle from an agent's snapshot and command channels.
     pub fn new(snapshots: watch::Receiver<Arc<Snapshot>>, commands: mpsc::Sender<Command>) -> Self {
         Self { snapshots, commands, server_health: Default::default(), versions: Default::default() }
     }
 
-    /// The latest snapshot.
+    /// Returns the latest snapshot.
     pub fn snapshot(&self) -> Arc<Snapshot> {
         self.snapshots.borrow().clone()
     }
 
-    /// Waits for the first snapshot that satisfies `ready`; the present one counts.
+    /// Waits for the first snapshot that satisfies `ready`, starting with the current one.
     ///
     /// # Errors
-    /// `Stopped` if the agent ends before that.
+    /// `Stopped` if the agent stops first.
     pub async fn wait_for(&self, mut ready: impl FnMut(&Snapshot) -> bool) -> Result<Arc<Snapshot>, Stopped> {
         let mut snapshots = self.snapshots.clone();
         let found = snapshots.wait_for(|snapshot| ready(snapshot)).await.map_err(|_| Stopped)?;
         Ok(found.clone())
     }
 
-    /// Waits for the decision on what the co-located server is to do, as it stands on disk; never [`Decision::Wait`].
-    /// Meanwhile the reasons in [`Self::snapshot`] say why it takes long. It is the server's own question: that it is told to
-    /// bootstrap is noted, so that a server which has lost its data since is not told so again.
+    /// Waits for a persisted decision for the local server; never returns [`Decision::Wait`]. Meanwhile,
+    /// [`Self::snapshot`] shows the reasons for waiting. Call this only on the server's behalf: a `bootstrap` decision
+    /// is recorded, so that a server that later loses its data does not bootstrap again.
     ///
-    /// Ask again after every start: once the group is reported by [`Self::establish`], [`Decision::Bootstrap`] has
-    /// become [`Decision::Resume`].
+    /// Call it again after every restart: once [`Self::establish`] has reported the cluster, [`Decision::Bootstrap`]
+    /// becomes [`Decision::Resume`].
     ///
     /// # Errors
-    /// The agent ends before that, or the disk refuses the note.
+    /// Fails if the agent stops first, or if the disk write fails.
     pub async fn decision(&self) -> Result<Decision, NotDone<Infallible>> {
         let waits = |decision: &Decision| matches!(decision, Decision::Wait { .. });
         loop {
@@ -233,52 +233,52 @@ impl Handle {
         }
     }
 
-    /// Contacts `addrs` now. Returns the outcome for each.
+    /// Tries to join the agents at `addrs` now. Returns the outcome for each address.
     ///
     /// # Errors
-    /// `Stopped` if the agent has ended.
+    /// `Stopped` if the agent has stopped.
     pub async fn join(&self, addrs: Vec<SocketAddr>) -> Result<Vec<JoinOutcome>, Stopped> {
         self.ask(|reply| Command::Join { addrs, reply }).await
     }
 
-    /// Passes on the co-located server's report of itself.
+    /// Submits the local server's status report, which also serves as its heartbeat.
     ///
     /// # Errors
-    /// `Stopped` if the agent has ended. A disk that refuses is no error here: the decision says `fault` if that
-    /// matters.
+    /// `Stopped` if the agent has stopped. A failed disk write is not an error here; if it matters, the decision
+    /// reports a `fault`.
     pub async fn attest(&self, report: ServerReport) -> Result<(), Stopped> {
-        // Repeated every few seconds, the report is not lost if the disk refuses it once.
+        // The report is repeated every few seconds, so one failed write does not lose it.
         self.ask(|reply| Command::Attest { report, reply }).await.map(|_: Result<(), NotDone<Infallible>>| ())
     }
 
-    /// Notes that the co-located server is told the present decision, under this id if it gives one.
+    /// Returns the current decision, and records that it was given to the local server (under `server_id`, if set).
     ///
     /// # Errors
-    /// The agent has ended, or the disk refuses the note: then the server must not be told.
+    /// Fails if the agent has stopped or the disk write fails. The decision must then not be passed to the server.
     pub async fn ask_decision(&self, server_id: Option<ServerId>) -> Result<Decision, NotDone<Infallible>> {
         self.ask(|reply| Command::Ask { server_id, reply }).await?
     }
 
-    /// Notes that the co-located server is started now, and returns the decision by which it is.
+    /// Records that the local server is about to start, and returns the decision under which it starts.
     ///
     /// # Errors
-    /// The agent has ended, or the disk refuses the note: then the server must not be started.
+    /// Fails if the agent has stopped or the disk write fails. The server must then not be started.
     pub async fn begin(&self, report: ServerReport) -> Result<Decision, NotDone<Infallible>> {
         self.ask(|reply| Command::Begin { report, reply }).await?
     }
 
-    /// Takes back what the co-located server has reported about its group.
+    /// Withdraws the local server's earlier report about its cluster.
     ///
     /// # Errors
-    /// The agent has ended, or the disk refuses it.
+    /// Fails if the agent has stopped or the disk write fails.
     pub async fn retract(&self) -> Result<(), NotDone<Infallible>> {
         self.ask(|reply| Command::Retract { reply }).await?
     }
 
-    /// Passes on how the driver has just seen the co-located server.
+    /// Submits the driver's latest observation of the local server.
     ///
     /// # Errors
-    /// `Stopped` if the agent has ended.
+    /// `Stopped` if the agent has stopped.
     pub async fn see(
         &self,
         seen: Seen,
@@ -289,10 +289,10 @@ impl Handle {
         self.commands.send(command).await.map_err(|_| Stopped)
     }
 
-    /// Says of a cluster that it is the one that is meant, or that it is over.
+    /// Keeps a cluster and retires the others with the same name, or retires that cluster, according to `verdict`.
     ///
     /// # Errors
-    /// The agent has ended, no such cluster stands, or the disk refuses it.
+    /// Fails if the agent has stopped, no such cluster is active, or the disk write fails.
     pub async fn resolve(
         &self,
         cluster_id: ClusterId,
@@ -302,43 +302,43 @@ impl Handle {
         self.ask(|reply| Command::Resolve { cluster_id, verdict, by, reply }).await?
     }
 
-    /// Says that a node or an address is gone for good, and counts no more.
+    /// Declares a node or address permanently gone, so that it no longer counts in bootstrap.
     ///
     /// # Errors
-    /// The agent has ended, it is alive or does not count, or the disk refuses it.
+    /// Fails if the agent has stopped, the node is alive or is not counted anyway, or the disk write fails.
     pub async fn vouch(&self, gone: Gone, by: Option<PersonName>) -> Result<(), NotDone<VouchRefused>> {
         self.ask(|reply| Command::Vouch { gone, by, reply }).await?
     }
 
-    /// Forgets a failed or left member: it is gone from every view until it shows that it lives. Returns whether it goes on
-    /// counting against the largest number of servers, because it may have given a vote.
+    /// Removes a failed or departed member from every node's member list, until it proves to be alive again. Returns
+    /// true if it still counts towards the maximum number of servers, because it may have voted in bootstrap.
     ///
     /// # Errors
-    /// The agent has ended, the member is alive or unknown, or the disk refuses it.
+    /// Fails if the agent has stopped, the member is alive or unknown, or the disk write fails.
     pub async fn forget(&self, id: NodeId, by: Option<PersonName>) -> Result<bool, NotDone<ForgetRefused>> {
         self.ask(|reply| Command::Forget { id, by, reply }).await?
     }
 
-    /// Passes on that the co-located server's group exists, and who votes in it.
+    /// Reports that the local server's cluster exists, and who its voters are.
     ///
     /// # Errors
-    /// The agent has ended, the report contradicts what is known, or the disk refuses it: then report it again.
+    /// Fails if the agent has stopped, the report contradicts known state, or the disk write fails (then retry).
     pub async fn establish(&self, report: EstablishedReport) -> Result<(), NotDone<ReportRefused>> {
         self.ask(|reply| Command::Establish { report, reply }).await?
     }
 
-    /// Says that the co-located server is the only voter from now on, and is to come up alone.
+    /// Declares the local server the only voter from now on, so that it recovers as a single-server cluster.
     ///
     /// # Errors
-    /// The agent has ended, the word of this node would not count, or the disk refuses it.
+    /// Fails if the agent has stopped, this node has no authority over the voter list, or the disk write fails.
     pub async fn recover(&self, cluster_id: ClusterId) -> Result<(), NotDone<ReportRefused>> {
         self.ask(|reply| Command::Council(CouncilCommand::Recover { cluster_id, reply })).await?
     }
 
-    /// Bootstraps with exactly these servers, against what is known. Returns the new cluster's id.
+    /// Forces a bootstrap with exactly these founders, overriding the known state. Returns the new cluster's id.
     ///
     /// # Errors
-    /// The agent has ended, the choice is refused, or the disk refuses it.
+    /// Fails if the agent has stopped, the override is rejected, or the disk write fails.
     pub async fn override_founders(
         &self,
         founders: BTreeSet<NodeId>,
@@ -348,10 +348,10 @@ impl Handle {
         self.ask(|reply| Command::Override { founders, data_loss, by, reply }).await?
     }
 
-    /// Makes this node forget its cluster; returns the id of the new node that it starts over as.
+    /// Makes this node forget its cluster and restart as a new node. Returns the new node id.
     ///
     /// # Errors
-    /// The agent has ended, the cluster is established and its loss is not accepted, or the disk refuses it.
+    /// Fails if the agent has stopped, the cluster is established and data loss is not accepted, or the write fails.
     pub async fn reset(
         &self,
         data_loss: DataLoss,
@@ -360,34 +360,34 @@ impl Handle {
         self.ask(|reply| Command::Reset { data_loss, by, reply }).await?
     }
 
-    /// Uses other keys from now on, or notes why they stay as they are. Does nothing if the agent was started without
-    /// keys.
+    /// Replaces the gossip keyring, or records why it could not be loaded. Does nothing if the agent was started
+    /// without keys.
     ///
     /// # Errors
-    /// `Stopped` if the agent has ended.
+    /// `Stopped` if the agent has stopped.
     pub async fn set_keyring(&self, keyring: Result<Keyring, String>) -> Result<(), Stopped> {
         self.ask(|reply| Command::SetKeyring { keyring, reply }).await
     }
 
-    /// Asks every member for the state of its keyring, and first to make the change. The members are told the change and
-    /// not waited for: ask again to see it made. `None` if the agent was started without keys.
+    /// Queries every member's keyring, after asking it to apply `change`. Members apply the change asynchronously, so
+    /// query again to confirm it. Returns `None` if the agent was started without keys.
     ///
     /// # Errors
-    /// `Stopped` if the agent has ended.
+    /// `Stopped` if the agent has stopped.
     pub async fn keys(&self, change: Option<KeyChange>) -> Result<Option<Vec<MemberKeys>>, Stopped> {
         self.ask(|reply| Command::Keys { change, reply }).await
     }
 
-    /// Says goodbye at this address, to go on at another.
+    /// Leaves the cluster at the current address, in order to rejoin at a new one.
     pub(crate) async fn move_away(&self) {
-        // An agent that has ended already does not move.
+        // If the agent has already stopped, there is nothing to move.
         self.commands.send(Command::Move).await.ok();
     }
 
-    /// Says goodbye to the cluster and stops the agent.
+    /// Leaves the cluster gracefully and stops the agent.
     ///
     /// # Errors
-    /// `Stopped` if the agent has ended already.
+    /// `Stopped` if the agent has already stopped.
     pub async fn leave(&self) -> Result<(), Stopped> {
         self.ask(|reply| Command::Leave { reply }).await
     }

@@ -1,5 +1,5 @@
-//! Hosts that do not let packets out: a firewall's rule, no free port, a wrong address. The others see a member that is silent, so
-//! that its own log has to say why.
+//! Logs send errors caused by this host, such as a firewall rule, port exhaustion or a wrong bind address. Other nodes
+//! see only an unresponsive member, so the cause must appear in this node's log.
 
 use std::{io, net::SocketAddr};
 
@@ -7,12 +7,12 @@ use rustix::io::Errno;
 
 use crate::budget::Seldom;
 
-/// The log's account of what this host does not let out.
+/// A rate-limited logger for send errors caused by this host.
 #[derive(Debug, Default)]
 pub(crate) struct Hindrances(Seldom);
 
 impl Hindrances {
-    /// Tells the log, once a minute, if the fault for an error of sending lies with this host.
+    /// Logs a send error if this host is the cause, at most once a minute.
     pub(crate) fn note(&self, to: SocketAddr, error: &io::Error) {
         if let Some(remedy) = Errno::from_io_error(error).and_then(remedy)
             && self.0.is_due()
@@ -22,7 +22,7 @@ impl Hindrances {
     }
 }
 
-/// The place to look at; `None` if the fault may lie with the network or the other host.
+/// Returns a troubleshooting hint for a local error, or `None` if the network or the peer may be the cause.
 fn remedy(error: Errno) -> Option<&'static str> {
     Some(match error {
         Errno::PERM | Errno::ACCESS => {

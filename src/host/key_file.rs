@@ -1,4 +1,4 @@
-//! The file with the keys: refused if it is not private, and replaced so that it is whole at any moment.
+//! Reads and atomically rewrites the gossip key file. A file that is not private is rejected.
 
 use std::{
     fs, io,
@@ -16,52 +16,52 @@ use super::{
 };
 use crate::wire::{KeyError, Keyring};
 
-/// Reason for which the file is not used. Never shows its content.
+/// The reason why the key file is unusable. Never includes the file's content.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
-    /// It cannot be read or written.
+    /// The file cannot be read or written.
     #[error("--encrypt-key-file {}: {error}", path.display())]
     Io {
-        /// The file.
+        /// The path of the key file.
         path: PathBuf,
-        /// The system's words.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// Others can read or change it.
+    /// Other users can read or modify the file.
     #[error(
         "--encrypt-key-file {0}: others can read or change it (mode {mode:04o}): chmod 600 {0}; {MOUNTED}",
         path.display()
     )]
     Open {
-        /// The file.
+        /// The path of the key file.
         path: PathBuf,
-        /// Its permissions.
+        /// The file's permission bits.
         mode: u32,
     },
-    /// It belongs to somebody else.
+    /// The file is owned by neither the agent's user nor root.
     #[error(
         "--encrypt-key-file {0}: it belongs to user {owner}, and this agent runs as user {user}: chown {user} {0}",
         path.display()
     )]
     Owner {
-        /// The file.
+        /// The path of the key file.
         path: PathBuf,
-        /// Its owner.
+        /// The user id of the file's owner.
         owner: u32,
-        /// The agent's user.
+        /// The user id that the agent runs as.
         user: u32,
     },
-    /// It is no keyring.
+    /// The file's content is not a valid keyring.
     #[error("--encrypt-key-file {}: {error}", path.display())]
     Keys {
-        /// The file.
+        /// The path of the key file.
         path: PathBuf,
-        /// The mistake in it.
+        /// The parse error.
         error: KeyError,
     },
 }
 
-/// Identifies the content of the file as it was at one moment, so that a change shows without reading it.
+/// A fingerprint of the key file's metadata, used to detect changes without reading the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Version {
     modified: Option<SystemTime>,
@@ -69,24 +69,24 @@ pub struct Version {
     length: u64,
 }
 
-/// Identifies a file on this host: a replaced one has another number.
+/// A file's device and inode numbers, which change when the file is replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct FileId {
     device: u64,
     inode: u64,
 }
 
-/// The version that lies there now; `None` if the system does not tell.
+/// Returns the file's current fingerprint, or `None` if its metadata cannot be read.
 pub fn version(path: &Path) -> Option<Version> {
     let about = fs::metadata(path).ok()?;
     let file = FileId { device: about.dev(), inode: about.ino() };
     Some(Version { modified: about.modified().ok(), file, length: about.len() })
 }
 
-/// Reads the keyring.
+/// Reads the keyring from the key file.
 ///
 /// # Errors
-/// Names the file and the remedy.
+/// Fails if the file is unreadable, not private or invalid. The error names the file and a fix.
 pub fn read(path: &Path) -> Result<Keyring, KeyFileError> {
     let failed = |error| KeyFileError::Io { path: path.to_owned(), error };
     let bytes = private_file::read(path, Owner::OursOrRoot).map_err(|fault| match fault {
@@ -98,11 +98,11 @@ pub fn read(path: &Path) -> Result<Keyring, KeyFileError> {
     Keyring::parse(&text).map_err(|error| KeyFileError::Keys { path: path.to_owned(), error })
 }
 
-/// Puts the keyring in the place of the file; durable when it returns. If that is a link, the file behind it is
-/// replaced. The new file has the mode, the owner, the group and the comments of the old one.
+/// Atomically and durably replaces the key file with `keyring`. If `path` is a symlink, its target is replaced. The
+/// file keeps its mode, owner, group and comments.
 ///
 /// # Errors
-/// Names the file.
+/// Fails on an I/O error, and names the file.
 pub fn write(path: &Path, keyring: &Keyring) -> Result<(), KeyFileError> {
     replace(path, keyring).map_err(|error| KeyFileError::Io { path: path.to_owned(), error })
 }

@@ -1,6 +1,6 @@
-//! The log on standard error, which must never hold up or end the agent: a disk may be full, a pipe's reader may be gone or may
-//! not read, a terminal may have hung up or stopped. Lines are written by a thread of its own; those that nobody takes are
-//! counted, and told of once lines go through again.
+//! Writes the log to standard error without ever blocking or crashing the agent, even if the disk is full, a pipe is
+//! closed or not being read, or the terminal has hung up or is stopped. A dedicated thread writes the lines. Lines that
+//! cannot be written are dropped and counted, and the count is logged once writing works again.
 
 pub mod subscriber;
 
@@ -20,23 +20,23 @@ use tracing_subscriber::fmt::MakeWriter;
 
 use crate::shown::shown;
 
-/// Bytes that a line takes beside its text while it waits.
+/// Memory overhead of a queued line, in bytes.
 const BESIDE: usize = 64;
-/// Bytes that wait to be written: minutes of a busy log, and little beside what a host that runs a server has.
+/// Maximum size of the log queue in bytes: minutes of heavy logging, yet little memory for a server host.
 const BYTES: usize = 1 << 20;
-/// Time allowed at the end for the lines that wait: longer than any disk takes that works.
+/// Timeout for flushing queued lines at exit. Any working disk is faster.
 const LAST_LINES_WITHIN: Duration = Duration::from_millis(500);
 
-/// Lines that this process has begun, from errors to traces: there is one log for all that run in it.
+/// Process-wide counts of log lines per level, from error to trace.
 static LINES: [AtomicU64; 5] = [const { AtomicU64::new(0) }; 5];
 
-/// Number of the lines of each level that this process has logged.
+/// Returns the number of lines that this process has logged at each level.
 pub(crate) fn lines() -> impl Iterator<Item = (Level, u64)> {
     let levels = [Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG, Level::TRACE];
     levels.into_iter().zip(&LINES).map(|(level, lines)| (level, lines.load(Ordering::Relaxed)))
 }
 
-/// The way of lines to standard error.
+/// A non-blocking writer of log lines to standard error.
 #[derive(Debug, Clone)]
 pub struct Log(Arc<Queue>);
 
@@ -45,23 +45,23 @@ struct Queue {
     lines: Sender<Entry>,
     /// Bytes in the queue.
     waiting: Arc<AtomicUsize>,
-    /// Lines that were lost since the last that went through.
+    /// Number of lines dropped since the last successful write.
     lost: Arc<AtomicU64>,
-    /// Set for a terminal: colours are sequences of control characters.
+    /// True for a colour terminal, where control characters must be left unescaped.
     has_colours: bool,
-    /// Set for the journal, which takes the priority of a line from its beginning (sd-daemon(3)).
+    /// True for the systemd journal, which reads each line's priority from a prefix (sd-daemon(3)).
     has_priorities: bool,
 }
 
 #[derive(Debug)]
 enum Entry {
     Line(Vec<u8>),
-    /// Somebody waits for the lines before this.
+    /// A marker that is acknowledged once all earlier lines have been written.
     Flush(SyncSender<()>),
 }
 
 impl Log {
-    /// A log on standard error. Fails if the system gives no thread.
+    /// Creates a log on standard error. Fails if the writer thread cannot be spawned.
     fn on_standard_error(has_colours: bool, has_priorities: bool) -> io::Result<Self> {
         Self::on(io::stderr(), has_colours, has_priorities)
     }
@@ -77,7 +77,7 @@ impl Log {
         Ok(Self(Arc::new(queue)))
     }
 
-    /// Waits until the lines so far are written, but not for long: the end of the program does not depend on its log.
+    /// Waits for the queued lines to be written, with a short timeout so that a blocked log cannot delay exit.
     pub fn flush(&self) {
         let (written, wait) = sync_channel(1);
         if self.0.lines.send(Entry::Flush(written)).is_ok() {
@@ -103,7 +103,7 @@ fn write_lines(mut sink: impl Write, entries: &Receiver<Entry>, waiting: &Atomic
                 waiting.fetch_sub(line.len() + BESIDE, Ordering::Relaxed);
                 let missing = lost.swap(0, Ordering::Relaxed);
                 let before = if missing > 0 { told(missing) } else { String::new() };
-                // Half a line may have been written before an error; there is nobody who could be told.
+                // A failed write may leave a partial line, and there is nowhere to report the error.
                 if sink.write_all(before.as_bytes()).and_then(|()| sink.write_all(&line)).is_err() {
                     lost.fetch_add(missing + 1, Ordering::Relaxed);
                 }
@@ -116,18 +116,18 @@ fn write_lines(mut sink: impl Write, entries: &Receiver<Entry>, waiting: &Atomic
     }
 }
 
-/// The line about lines that were lost; it says so in either format.
+/// Returns a warning about dropped lines. It is JSON, which is readable in either log format.
 fn told(lost: u64) -> String {
     format!(
         "{{\"level\":\"WARN\",\"message\":\"{lost} lines of the log were lost: they could not be written\"}}\n"
     )
 }
 
-/// A line that is being put together; it goes on its way when it is dropped.
+/// A buffer for one log line, which is queued for writing on drop.
 #[derive(Debug)]
 pub struct Line {
     log: Log,
-    /// Priority for the journal.
+    /// The priority prefix for the systemd journal.
     priority: &'static str,
     bytes: Vec<u8>,
 }
@@ -143,7 +143,7 @@ impl Write for Line {
     }
 }
 
-/// One event is one line, whatever others have put into it.
+/// Queues the event as exactly one line, even if it quotes untrusted text that contains newlines.
 impl Drop for Line {
     fn drop(&mut self) {
         let text = String::from_utf8_lossy(&self.bytes);
@@ -179,7 +179,7 @@ impl<'a> MakeWriter<'a> for Log {
 mod tests {
     use super::*;
 
-    /// A sink that hands each piece to the test, and waits until it is taken.
+    /// A sink that passes each write to the test, and blocks until the test receives it.
     struct Slow(SyncSender<String>);
 
     impl Write for Slow {

@@ -1,4 +1,4 @@
-//! Opening of a file that holds a secret: refused if somebody else could read or change it.
+//! Reads files that contain secrets, and rejects those that other users could read or modify.
 
 use std::{
     fs::{self, File},
@@ -10,49 +10,49 @@ use std::{
 use chronik_providers::text::{self, SECRET_LIMIT};
 use zeroize::Zeroizing;
 
-/// Rights that such a file must not give: its group none to write, all others none at all. The group may read it, because
-/// that is how a secret comes into a container and how the API's token is shared with its clients.
+/// Permission bits that a secret file must not have: write for the group, and anything for others. Group read is
+/// allowed, because that is how secrets are mounted into containers and how the API token is shared with clients.
 const FORBIDDEN: u32 = 0o027;
 
-/// Remedy where nobody can change a mode: such volumes are read-only, and their files open to all unless one says otherwise.
+/// Suggested fix for Kubernetes secret volumes, which are read-only (so `chmod` fails) and world-readable by default.
 pub(crate) const MOUNTED: &str = "of a secret that Kubernetes mounts, set `defaultMode: 0400`";
 
-/// Owners from whom the file is accepted.
+/// The policy on who may own a secret file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Owner {
-    /// The user of this process, or root: somebody else could put another secret in its place.
+    /// The current user or root. Any other owner could replace the secret.
     OursOrRoot,
-    /// Anybody: for a client that shows the secret to the agent it belongs to, and is given it by that agent's group.
+    /// Any owner. Used by clients, which read the agent's secret through its group and send it only to that agent.
     Anybody,
 }
 
-/// Reason for which the file is not used.
+/// The reason why a secret file was rejected.
 #[derive(Debug)]
 pub(crate) enum Fault {
-    /// It cannot be opened, or is no file.
+    /// The file cannot be read, or is not a regular file.
     Io(io::Error),
-    /// Others can read or change it.
+    /// Other users can read or modify the file.
     Open {
-        /// Its permissions.
+        /// The file's permission bits.
         mode: u32,
     },
-    /// It belongs to somebody else.
+    /// The file is owned by neither the current user nor root.
     Foreign {
-        /// Its owner.
+        /// The user id of the file's owner.
         owner: u32,
-        /// The user of this process.
+        /// The user id of this process.
         user: u32,
     },
 }
 
-/// Reads the file if it is private. The bytes are for [`text::decode`].
+/// Reads the file if it is private. Pass the bytes to [`text::decode`].
 pub(crate) fn read(path: &Path, owner: Owner) -> Result<Zeroizing<Vec<u8>>, Fault> {
     let file = open(path, owner)?;
     let length = file.metadata().map_err(Fault::Io)?.len();
     read_from(file, usize::try_from(length).unwrap_or(SECRET_LIMIT)).map_err(Fault::Io)
 }
 
-/// Reads a secret of about `length` bytes into a buffer that need not grow, which would leave copies in memory.
+/// Reads a secret of about `length` bytes into a preallocated buffer, because growing it would leave copies in memory.
 pub(crate) fn read_from(source: impl Read, length: usize) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(length.min(SECRET_LIMIT) + 1));
     text::read_into(source, SECRET_LIMIT, &mut bytes)?;
@@ -61,11 +61,11 @@ pub(crate) fn read_from(source: impl Read, length: usize) -> io::Result<Zeroizin
 
 fn open(path: &Path, owner: Owner) -> Result<File, Fault> {
     if owner == Owner::OursOrRoot {
-        // The agent reads its secrets again later, which a pipe does not survive.
+        // The agent rereads its secrets later, which is impossible with a pipe.
         fs::metadata(path).and_then(|about| text::require_regular(&about)).map_err(Fault::Io)?;
     }
     let file = text::open(path).map_err(Fault::Io)?;
-    // Asked of the open file, so that it cannot be another one than is read.
+    // Check the open file rather than the path, so that the file cannot be swapped in between.
     let about = file.metadata().map_err(Fault::Io)?;
     check_mode(about.mode())?;
     if owner == Owner::OursOrRoot {

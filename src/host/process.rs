@@ -1,30 +1,31 @@
-//! The share that this process takes of its host, as the kernel counts it.
+//! Reads this process's resource usage from `/proc`.
 
 use std::{fs, time::Duration};
 
 use rustix::param::{clock_ticks_per_second, page_size};
 
-/// The use of a process.
+/// The resource usage of a process.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Process {
-    /// Time on processors, in user and kernel mode.
+    /// CPU time in user and kernel mode.
     pub(crate) processors: Duration,
-    /// Bytes of memory that are there.
+    /// Resident memory in bytes.
     pub(crate) resident: u64,
     /// Open file descriptors.
     pub(crate) descriptors: u64,
 }
 
 impl Process {
-    /// The use of this process now; `None` where there is no `/proc`.
+    /// Returns this process's current resource usage, or `None` if `/proc` is unavailable.
     pub(crate) fn now() -> Option<Self> {
         let stat = fs::read_to_string("/proc/self/stat").ok()?;
         let descriptors = fs::read_dir("/proc/self/fd").ok()?.count();
-        // The directory itself is open while it is read.
+        // Exclude the descriptor that is used to list the directory.
         Some(Self { descriptors: u64::try_from(descriptors).ok()?.saturating_sub(1), ..Self::read(&stat)? })
     }
 
-    /// Reads `/proc/PID/stat` (proc_pid_stat(5)). The name, which may hold anything, ends with the last bracket; the third field follows.
+    /// Parses `/proc/PID/stat` (proc_pid_stat(5)). The command name may contain any character, so parsing starts at the
+    /// third field, after the last closing parenthesis.
     fn read(stat: &str) -> Option<Self> {
         let (_, fields) = stat.rsplit_once(") ")?;
         let fields: Vec<u64> =

@@ -1,4 +1,5 @@
-//! Commands of the user's own on events (`--on`): each event goes to the standard input of its command, as one line of JSON.
+//! Runs the event hooks configured with `--on`. Each event is written to the command's standard input as one line of
+//! JSON.
 
 use std::time::Duration;
 
@@ -9,12 +10,12 @@ use crate::{
     api::notices, choice::Choice as _, config::Reaction, handle::Handle, notice::Notice, servers::run_program,
 };
 
-/// Time for one command.
+/// Timeout for one run of a hook command.
 const WITHIN: Duration = Duration::from_secs(30);
-/// Largest output, which nobody reads.
+/// Size limit of a hook command's output, which is discarded.
 const MOST: usize = 64 << 10;
 
-/// Runs each command on its events, until the agent stops.
+/// Runs each hook command on its events, until the agent stops.
 pub(crate) async fn follow_all(reactions: Vec<Reaction>, handle: Handle) {
     if reactions.is_empty() {
         std::future::pending::<()>().await;
@@ -22,8 +23,8 @@ pub(crate) async fn follow_all(reactions: Vec<Reaction>, handle: Handle) {
     join_all(reactions.into_iter().map(|reaction| follow(reaction, handle.clone()))).await;
 }
 
-/// Runs the command on each event of its kind, one after the other, until the agent stops. Events that come while it runs are given to
-/// it together afterwards, in their order.
+/// Runs one hook command on each matching event, one run at a time, until the agent stops. Events that occur during a
+/// run are passed together, in order, to the next run.
 async fn follow(reaction: Reaction, handle: Handle) {
     let mut last = 0;
     let is_meant = |notice: &Notice| notice.event == reaction.event;

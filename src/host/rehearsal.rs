@@ -1,4 +1,5 @@
-//! A rehearsal of a start: what would keep the agent from it at this moment. Changes nothing on the host.
+//! Runs the preflight checks for `--check`: finds what would prevent the agent from starting now, without changing the
+//! host.
 
 use crate::{
     advertise::{self, InterfaceAddr},
@@ -42,7 +43,8 @@ pub fn check_files(config: &Config) -> FileProblems {
     problems
 }
 
-/// Everything that would keep an agent with this configuration from a good start. An agent that runs with it already has its ports.
+/// Returns every problem that would prevent an agent with this configuration from starting. Returns none if an agent is
+/// already running on the state directory, because that agent holds the ports.
 pub fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<AgentError> {
     let state = match StateDir::look(&config.state_dir) {
         Ok(false) => return Vec::new(),

@@ -1,5 +1,5 @@
-//! The reporter: asks the server beside the agent every few seconds, by its driver, and passes on what it says, as the server
-//! itself could over the API.
+//! Runs the reporter task, which polls the local server through its driver every few seconds and reports the result to
+//! the agent, as the server could itself do through the API. It also applies membership changes.
 
 mod admitting;
 mod changing;
@@ -39,49 +39,53 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// Pause between two answers: a change of the members is told to all within seconds, and a server notices nothing of it.
+/// Interval between polls: short enough for membership changes to spread within seconds, and negligible load for the
+/// server.
 const EVERY: Duration = Duration::from_secs(2);
-/// Pause while members come or go: somebody waits for each step.
+/// Interval between polls during a membership change, when an operator or a joining server is waiting for each step.
 const WHILE_CHANGING: Duration = Duration::from_millis(500);
-/// The bound on one answer, should a driver not keep its own.
+/// Timeout for one poll, in case the driver does not enforce its own.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// Questions in a row without an answer after which the server counts as silent: one may fall into its restart.
+/// Number of consecutive failed polls after which the server counts as unresponsive. A single failure may just be a
+/// restart.
 const SILENT_AFTER: u32 = 3;
-/// Looks in a row at a difference after which it is told: what one agent has reported, the others hear of before they ask.
+/// Number of consecutive polls with a differing voter list before the mismatch is reported. This gives gossip time to
+/// deliver a change that another agent has already reported.
 const DIFFERS_AFTER: u32 = 2;
 
-/// The task beside one server.
+/// The task that polls the local server and manages its cluster's membership.
 #[derive(Debug)]
 pub(crate) struct Reporter {
     driver: Arc<dyn Driver>,
-    /// The addresses of the server that the agent announces.
+    /// The local server's endpoints, as announced by this agent.
     own: Endpoints,
     /// The cluster's name.
     name: ClusterName,
     handle: Handle,
     seen: Seen,
     complaint: Complaint,
-    /// Questions in a row that had no answer.
+    /// Number of consecutive failed polls.
     failures: u32,
-    /// Looks in a row at which the server's list was another than the one that counts.
+    /// Number of consecutive polls in which the server's voter list differed from the one that the agent has accepted.
     differing: u32,
     told: Option<Told>,
     changing: Changing,
-    /// Wishes of operators.
+    /// Operators' membership change requests.
     wishes: mpsc::Receiver<Wished>,
 }
 
-/// The list that was reported last.
+/// The voter list that this agent reported last.
 #[derive(Debug, PartialEq, Eq)]
 struct Told {
     cluster_id: ClusterId,
     list: List,
-    /// Version of the list that counted then.
+    /// The configuration index of the accepted voter list at the time of the report.
     counting: u64,
 }
 
 impl Reporter {
-    /// A reporter by this driver, for an agent of the cluster called `name` that announces `own`.
+    /// Creates a reporter that polls through `driver`. `own` is the local server's endpoints, and `name` the cluster
+    /// name.
     pub(crate) fn new(
         (driver, own): (Box<dyn Driver>, Endpoints),
         name: ClusterName,
@@ -106,7 +110,7 @@ impl Reporter {
         }
     }
 
-    /// Asks for ever, until the agent has stopped.
+    /// Polls the server and handles membership change requests until the agent stops.
     pub(crate) async fn run(mut self) {
         if self.handle.see(self.seen.clone(), false, None).await.is_err() {
             return;
@@ -149,7 +153,7 @@ impl Reporter {
                 self.fail(LocalServerState::Unknown, trouble, true).await
             }
             Err(error) => {
-                // Until it was started once, and while it is started again, nobody need be told.
+                // An unreachable server is normal before its first start and during a restart, so do not warn.
                 let is_established =
                     snapshot.founding.cluster.as_ref().is_some_and(|cluster| cluster.established);
                 let is_expected = is_established && self.failures + 1 >= SILENT_AFTER;
@@ -264,7 +268,7 @@ impl Reporter {
         let last = snapshot.founding.server.as_ref();
         let me = answer.members.iter().find(|member| member.member == answer.identity.member);
         let is_numbered = me.is_some_and(|me| me.number.is_some());
-        // A number says nothing of the data: that has the id that `exec` keeps beside it.
+        // A member number does not identify the data, so keep the id that `exec` stores with the data.
         let kept = last.map(|last| &last.report).filter(|_| kind.facts().data.is_none() && is_numbered);
         let server_id = kept.map(|kept| kept.server_id.clone()).or_else(|| answer.identity.server_id(kind));
         if let Some(server_id) = server_id {
@@ -276,10 +280,10 @@ impl Reporter {
                 return Ok(());
             }
             if last.is_some_and(|last| last.excludes(&server_id)) {
-                // The one that ran here is gone: another one answers in its place.
+                // The previous local server is gone, and a different one now responds at its address.
                 self.handle.see(self.seen.clone(), true, None).await?;
             }
-            // `exec` compares it with the end of the log, and so finds out data that was replaced by a backup.
+            // `exec` compares this index with the end of the server's log, to detect data restored from a backup.
             let applied = answer.index.filter(|_| kind.facts().data.is_some());
             let starts = kept.and_then(|kept| kept.starts).or(applied);
             let report = ServerReport::running(server_id, cluster_id, starts);
@@ -288,8 +292,9 @@ impl Reporter {
         Ok(())
     }
 
-    /// True if the list says what this agent has not reported, or is not the one that counts: a wrong one is refuted by those
-    /// that have heard of it.
+    /// Returns true if the voter list should be reported: the cluster is not established yet, this agent has not
+    /// reported this list, or a different list has been accepted since. In this way, agents correct a wrong list when
+    /// they learn of it.
     fn is_to_tell(&self, list: &List, cluster: &Cluster) -> bool {
         let is_told = self.told.as_ref().is_some_and(|told| {
             told.cluster_id == cluster.id
@@ -299,8 +304,8 @@ impl Reporter {
         !cluster.established || !is_told
     }
 
-    /// A fresh answer and the cluster, if this agent stands beside the leader of a cluster that is known here; else the
-    /// answer to a wish.
+    /// Polls the server and returns its status and cluster, if it is the leader of the cluster that this agent knows.
+    /// Otherwise returns the response with which to defer or reject a membership change request.
     async fn ready(&self) -> Result<(Answer, Cluster), Granted> {
         let (waits, refused) = (Granted::of(Verdict::Waits), Granted::of(Verdict::Refused));
         let kind = self.driver.kind().word();
@@ -323,7 +328,7 @@ impl Reporter {
         }
     }
 
-    /// Reports the list; returns the trouble, if it is not taken in.
+    /// Reports the voter list to the agent. Returns a description of the problem if it is rejected or not persisted.
     async fn tell(
         &mut self,
         report: EstablishedReport,
@@ -336,17 +341,17 @@ impl Reporter {
                 Ok(None)
             }
             Err(NotDone::Stopped(stopped)) => Err(stopped),
-            // Asked again in any case.
+            // The next poll repeats the report anyway.
             Err(NotDone::Unwritten(unwritten)) => Ok(Some(unwritten.to_string())),
             Err(NotDone::Refused(refused)) => Ok(Some(refused.to_string())),
         }
     }
 
-    /// The list, once it was another one than the one that counts for a while.
+    /// Returns the server's voter list if it has differed from the accepted one for several consecutive polls.
     fn difference(&mut self, list: &List, id: ClusterId, answer: &Answer) -> Option<EstablishedReport> {
         let snapshot = self.handle.snapshot();
         let counting = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.id == id)?;
-        // A server without a leader lists what it knew last.
+        // A server without a leader may have a stale list.
         let report = list.told(counting, answer).filter(|_| answer.leader.is_some());
         let differs = report.is_some() && !list.is_of(counting);
         self.differing = if differs { self.differing.saturating_add(1) } else { 0 };

@@ -1,4 +1,5 @@
-//! Asks the providers, paces itself, and never gives up: fast while alone, slow when healthy, never stopped.
+//! Polls the seed providers for as long as the agent runs: often while the node is alone, and rarely once the cluster
+//! is healthy.
 
 use std::{
     collections::BTreeMap,
@@ -16,29 +17,29 @@ use crate::{
     snapshot::{ProviderReport, Snapshot},
 };
 
-/// Answers that hold shorter than this are asked for again no sooner: a TTL of 0 must not become a busy loop.
+/// Lower bound applied to a result's TTL, so that a TTL of 0 does not cause a busy loop.
 const SHORTEST_VALIDITY: Duration = Duration::from_secs(5);
-/// The longest wait while alone or below expect.
+/// Maximum polling interval while the node is alone or sees fewer servers than `--bootstrap-expect`.
 const LONGEST_WHILE_FORMING: Duration = Duration::from_secs(60);
-/// After polls that failed, the wait grows to this.
+/// Maximum backoff after failed polls.
 const LONGEST_AFTER_FAILURE: Duration = Duration::from_secs(600);
 
-/// A provider's news for the agent.
+/// The result of one provider poll, sent to the event loop.
 #[derive(Debug)]
 pub struct Update {
-    /// Number of the `--retry-join`, in the order given.
+    /// The zero-based index of the provider's `--retry-join` option.
     pub position: usize,
-    /// All that is known of it now.
+    /// The provider's current status.
     pub report: ProviderReport,
 }
 
-/// One provider, asked for ever.
+/// The poller for one seed provider.
 pub struct Source {
     provider: Box<dyn Discover>,
     position: usize,
     report: ProviderReport,
     rng: StdRng,
-    /// Polls in a row while this node was alone or below expect.
+    /// Number of consecutive polls while this node was alone or saw fewer servers than expected.
     forming: u32,
 }
 
@@ -48,12 +49,12 @@ impl std::fmt::Debug for Source {
     }
 }
 
-/// Need of this node to hear from its providers.
+/// The cluster conditions that determine how often providers are polled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Need {
-    /// It is alone, or sees fewer servers than it expects.
+    /// True if this node is alone, or sees fewer servers than it expects.
     forming: bool,
-    /// Members that share the providers' rations.
+    /// Number of active members, which all share a provider's rate limit.
     sharing: u32,
 }
 
@@ -66,7 +67,7 @@ impl Need {
 }
 
 impl Source {
-    /// A source that has not been asked yet; `spec` is shown with its secrets masked.
+    /// Creates a poller that has not polled yet. `spec` is for display, and must have its secrets masked.
     pub fn new(
         position: usize,
         name: &'static str,
@@ -90,19 +91,20 @@ impl Source {
         Self { provider, position, report, rng: StdRng::seed_from_u64(seed), forming: 0 }
     }
 
-    /// Takes over what was known of the same provider before: the seeds that it gave last serve until it answers again.
+    /// Restores this provider's report from before a reload, so that its last seeds stay in use until it responds
+    /// again.
     pub(crate) fn remember(&mut self, reports: &[ProviderReport]) {
         if let Some(known) = reports.iter().find(|known| known.spec == self.report.spec) {
             self.report = known.clone();
         }
     }
 
-    /// Report on it so far.
+    /// Returns the provider's current status.
     pub fn report(&self) -> ProviderReport {
         self.report.clone()
     }
 
-    /// Asks, tells the agent, waits, and asks again, until the agent is gone.
+    /// Polls the provider in a loop and sends each result to the event loop, until the agent stops.
     pub async fn run(mut self, handle: Handle, updates: mpsc::Sender<Update>) {
         loop {
             let began = now();
@@ -115,7 +117,7 @@ impl Source {
             }
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
-                // Somebody who was content and now is alone asks at once.
+                // Poll early if a healthy node becomes isolated or sees too few servers.
                 lost = handle.wait_for(|snapshot| Need::of(snapshot).forming), if !need.forming => {
                     if lost.is_err() {
                         return;
@@ -127,7 +129,7 @@ impl Source {
         }
     }
 
-    /// Takes in an answer or a failure and says how long to wait. A failed poll keeps the last good answer.
+    /// Records the result of a poll and returns the delay until the next one. A failed poll keeps the last good seeds.
     fn take(
         &mut self,
         answer: Result<Seeds, DiscoverError>,
@@ -156,7 +158,7 @@ impl Source {
                 self.note_failure(&error);
                 self.report.failures = self.report.failures.saturating_add(1);
                 self.report.error = Some(error.message);
-                // A throttled source serves others as well: back off twice as fast.
+                // A throttled API is shared with other clients, so back off twice as fast.
                 let steps = if error.kind == FailureKind::Throttled {
                     self.report.failures.saturating_mul(2)
                 } else {
@@ -171,7 +173,8 @@ impl Source {
         wait
     }
 
-    /// While alone or below expect, ever more slowly, but never more slowly than once settled.
+    /// Returns the delay after a successful poll. While the node is alone or sees too few servers, the delay backs off
+    /// but never exceeds the steady-state interval.
     fn wait_after_answer(&mut self, cadence: Cadence, need: Need, valid_for: Option<Duration>) -> Duration {
         let settled = self.wait_when_settled(cadence, need, valid_for);
         if !need.forming {
@@ -184,7 +187,7 @@ impl Source {
     }
 
     fn wait_when_settled(&mut self, cadence: Cadence, need: Need, valid_for: Option<Duration>) -> Duration {
-        // Everybody asks on average once in N intervals, so that all together ask about once an interval.
+        // Each of N members polls once per N intervals on average, so the cluster polls about once per interval.
         let interval =
             if cadence.rationed { cadence.settled.saturating_mul(need.sharing) } else { cadence.settled };
         let jittered = interval.mul_f64(self.rng.random_range(0.5..1.5));
@@ -242,7 +245,7 @@ mod tests {
     #[test]
     fn below_expect_it_asks_at_least_as_often_as_when_settled() {
         let need = Need { forming: true, sharing: 3 };
-        // A static list is settled at 15 to 45 s, and at most as long as the answer holds.
+        // A static list's steady-state interval is 15 to 45 s, capped by the result's TTL.
         let waits = |valid_for| waits("10.0.0.1", valid_for, need);
         assert!(waits(None).iter().all(|wait| *wait <= Duration::from_secs(45)));
         let valid = Duration::from_secs(7);

@@ -1,28 +1,28 @@
-//! Messages to systemd, or another service manager that sets `NOTIFY_SOCKET` (sd_notify(3)): `READY=1` once the sockets are
-//! bound and the API answers, `STOPPING=1` at the goodbye, and `WATCHDOG=1` as long as the task that does the work comes
-//! round. A command that waits to start a server sends `STATUS=` and `EXTEND_TIMEOUT_USEC=`.
+//! Sends status notifications to systemd, or another service manager that sets `NOTIFY_SOCKET` (sd_notify(3)):
+//! `READY=1` once the sockets are bound and the API responds, `STOPPING=1` when leaving, and `WATCHDOG=1` while the
+//! event loop makes progress. A command that is waiting to start a server sends `STATUS=` and `EXTEND_TIMEOUT_USEC=`.
 
 use std::time::Duration;
 
 use sd_notify::NotifyState;
 
-/// The shortest period of a watchdog that [`ServiceManager::tell`] can serve: it needs two messages in each, and the agent's
-/// task comes round once a second.
+/// The shortest watchdog period that [`ServiceManager::tell`] supports. It needs two keep-alives per period, and the
+/// event loop sends one per second.
 const SHORTEST_WATCHDOG: Duration = Duration::from_secs(2);
 
-/// Tells the service manager in words what the start of this process waits for, and asks for more time for it.
+/// Sends the service manager a status text that says what startup is waiting for, and extends the startup timeout.
 pub fn ask_for_time(words: &str, time: Duration) {
     let time = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
-    // One that is gone cannot be told, and without a `NOTIFY_SOCKET` this sends nothing.
+    // Nothing can be done if the service manager is gone. Without `NOTIFY_SOCKET` this sends nothing.
     sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(time), NotifyState::Status(words)]).ok();
 }
 
-/// The service manager above this process, if there is one.
+/// A client for notifying this process's service manager, if it has one.
 #[derive(Debug, Default)]
 pub struct ServiceManager {
     /// False if the agent is embedded in another program.
     there: bool,
-    /// True if it wants a message in each period of its watchdog.
+    /// True if the service manager expects watchdog keep-alives.
     watchdog: bool,
     said: Said,
 }
@@ -36,18 +36,18 @@ enum Said {
     Stopping,
 }
 
-/// Stage of the agent's life, as a service manager sees it.
+/// The agent's lifecycle stage, as reported to the service manager.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// The sockets are bound and the API answers.
+    /// The sockets are bound and the API is responding.
     Running,
-    /// The agent says goodbye, and the process ends.
+    /// The agent is leaving the cluster, and the process will exit.
     Stopping,
 }
 
 impl ServiceManager {
-    /// The one that the environment names. An agent inside another program must not speak for that program, and has the
-    /// default, which sends nothing.
+    /// Creates a client for the service manager named in the environment. An embedded agent must not send notifications
+    /// for its host program, so it uses `Default` instead, which sends nothing.
     pub fn of_this_process() -> Self {
         let watchdog = sd_notify::watchdog_enabled();
         if let Some(period) = watchdog.filter(|period| *period < SHORTEST_WATCHDOG) {
@@ -56,7 +56,8 @@ impl ServiceManager {
         Self { there: true, watchdog: watchdog.is_some(), said: Said::Nothing }
     }
 
-    /// Sends a new state, and that the task is alive. The task calls this about once a second.
+    /// Sends the stage if it has changed, and a watchdog keep-alive if enabled. The event loop calls this about once a
+    /// second.
     pub fn tell(&mut self, stage: Stage) {
         if !self.there {
             return;

@@ -1,4 +1,5 @@
-//! Signals: the first to stop asks for a graceful end, the second for an immediate one; SIGHUP has what is read once be read again.
+//! Handles signals: the first SIGTERM or SIGINT requests a graceful shutdown, the second an immediate one, and SIGHUP a
+//! reload.
 
 use std::{io, time::Duration};
 
@@ -7,11 +8,12 @@ use tokio::{
     time::sleep,
 };
 
-/// Time within which signals are one stop: `timeout`, a wrapper beside Ctrl-C and some supervisors signal the process and its
-/// group, within a few milliseconds. An impatient person takes longer.
+/// Window in which repeated signals count as one stop request. `timeout`, wrappers that forward Ctrl-C, and some
+/// supervisors signal both the process and its group within a few milliseconds. A person who presses Ctrl-C twice takes
+/// longer.
 const ONE_STOP: Duration = Duration::from_millis(300);
 
-/// SIGTERM and SIGINT, caught as soon as this is made.
+/// A listener for SIGTERM and SIGINT, active from its creation.
 #[derive(Debug)]
 pub struct Signals {
     terminate: Signal,
@@ -19,17 +21,17 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Starts to catch them, and SIGHUP.
+    /// Installs handlers for SIGTERM, SIGINT and SIGHUP.
     ///
     /// # Errors
-    /// If the system refuses.
+    /// Fails if a handler cannot be installed.
     pub fn catch() -> io::Result<Self> {
         // By default SIGHUP would end the process; once caught it does not, even if nothing listens to it.
         let _hangup = signal(SignalKind::hangup())?;
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
-    /// Completes at the next stop after one that began a moment ago.
+    /// Waits for a second stop request, ignoring duplicates that arrive just after the first signal.
     pub async fn next_stop(&mut self) {
         let same = sleep(ONE_STOP);
         tokio::pin!(same);
@@ -51,18 +53,18 @@ impl Signals {
     }
 }
 
-/// SIGHUP, for a task that reads something again.
+/// A SIGHUP listener for a task that reloads something.
 #[derive(Debug)]
 pub(crate) struct Hangups(Option<Signal>);
 
 impl Hangups {
-    /// Starts to catch it. If the system refuses, the log says what is left.
+    /// Starts listening for SIGHUP. On failure, logs a warning that includes `left`, the remaining way to reload.
     pub(crate) fn catch(left: &str) -> Self {
         let caught = signal(SignalKind::hangup());
         Self(caught.inspect_err(|error| tracing::warn!(%error, "SIGHUP cannot be caught; {left}")).ok())
     }
 
-    /// Completes at the next one.
+    /// Completes at the next SIGHUP.
     pub(crate) async fn next(&mut self) {
         match &mut self.0 {
             Some(hangups) => _ = hangups.recv().await,

@@ -1,4 +1,4 @@
-//! The sockets: UDP and TCP on one port.
+//! Binds the gossip sockets: UDP and TCP on the same port.
 
 use std::{
     future::pending,
@@ -15,16 +15,15 @@ use tokio::{
 
 use crate::descriptors;
 
-/// Bytes of a stream in one packet, for the same reason that bounds a datagram: the smallest IPv6 path (1280) less 60 of headers. A
-/// tunnel that loses larger packets without a word would let members greet each other and never exchange their states.
+/// TCP maximum segment size: the minimum IPv6 MTU (1280) less 60 bytes of headers. Datagrams are limited for the same
+/// reason: a tunnel that silently drops larger packets would let members probe each other but never sync their state.
 pub(crate) const SEGMENT: u32 = 1_220;
-/// Bytes of datagrams that the kernel is asked to hold until they are taken in; it allows twice as much, for its own
-/// records. That is 1,365 small ones. By default it holds 277, which is 3 ms of a flood of 100,000 a second, and a process
-/// waits longer than that for a busy processor. A much larger buffer would make answers to probes late while a flood fills
-/// it.
+/// Requested size of the UDP receive buffer; the kernel doubles it for bookkeeping. It holds 1,365 small datagrams. The
+/// default holds 277, which is only 3 ms of a flood of 100,000 per second, less than the scheduling delay on a busy
+/// CPU. A much larger buffer would delay probe responses during a flood.
 const RECEIVE_BUFFER: usize = 512 << 10;
 
-/// An address that could not be bound.
+/// A failure to bind the gossip address.
 #[derive(Debug, thiserror::Error)]
 #[error("--bind {addr}: cannot listen on {protocol}: {error}; {}", remedy(error))]
 pub struct BindError {
@@ -41,10 +40,10 @@ fn remedy(error: &io::Error) -> &'static str {
     }
 }
 
-/// Tries whether both sockets could be bound to `addr` now, and leaves nothing there. Several may try at the same time.
+/// Checks that both sockets could be bound to `addr`, without keeping them open. Concurrent checks do not conflict.
 ///
 /// # Errors
-/// Names the address and the protocol.
+/// Fails if either bind fails, and names the address and protocol.
 pub fn try_bind(addr: SocketAddr) -> Result<(), BindError> {
     for (protocol, kind) in [("TCP", Type::STREAM), ("UDP", Type::DGRAM)] {
         try_one(addr, kind).map_err(|error| BindError { addr, protocol, error })?;
@@ -52,29 +51,29 @@ pub fn try_bind(addr: SocketAddr) -> Result<(), BindError> {
     Ok(())
 }
 
-/// Refuses an address that another socket has, or that this host has not.
+/// Test-binds one socket. Fails if the address is in use or does not belong to this host.
 pub(crate) fn try_one(addr: SocketAddr, kind: Type) -> io::Result<()> {
     let socket = Socket::new(Domain::for_address(addr), kind, None)?;
-    // Only those that say the same share an address, and no agent does.
+    // `SO_REUSEADDR` lets concurrent checks share the address, but still conflicts with a running agent.
     socket.set_reuse_address(true)?;
     socket.bind(&addr.into())
 }
 
-/// The two sockets that share a port.
+/// The UDP and TCP gossip sockets, which share a port.
 #[derive(Debug)]
 pub struct Sockets {
-    /// For datagrams.
+    /// The UDP socket.
     pub datagrams: Datagrams,
-    /// For streams.
+    /// The TCP listener.
     pub tcp: TcpListener,
-    /// The address they share.
+    /// The address that both sockets are bound to.
     pub addr: SocketAddr,
 }
 
-/// Binds both sockets to `addr`. If its port is 0, the system chooses one that is free for both.
+/// Binds both sockets to `addr`. If its port is 0, the system chooses the TCP port, and UDP uses the same one.
 ///
 /// # Errors
-/// Names the address and the protocol.
+/// Fails if either bind fails, and names the address and protocol.
 pub async fn bind(addr: SocketAddr) -> Result<Sockets, BindError> {
     let failed = |protocol| move |error| BindError { addr, protocol, error };
     let tcp = TcpListener::bind(addr).await.map_err(failed("TCP"))?;
@@ -84,7 +83,7 @@ pub async fn bind(addr: SocketAddr) -> Result<Sockets, BindError> {
     Ok(Sockets { datagrams, tcp, addr: bound })
 }
 
-/// A socket for datagrams. Unlike the runtime's own it is watched for reading only: watching for writing would wake the
+/// A UDP socket registered for read readiness only. Tokio's own also watches for write readiness, which would wake the
 /// task once more for each datagram sent.
 #[derive(Debug)]
 pub struct Datagrams(AsyncFd<UdpSocket>);
@@ -97,7 +96,7 @@ impl Datagrams {
         descriptors::watch(socket).map(Self)
     }
 
-    /// Completes once there may be a datagram.
+    /// Waits until a datagram may be available.
     pub async fn readable(&self) {
         if self.0.readable().await.is_err() {
             // An error means that the runtime is being shut down.
@@ -105,24 +104,24 @@ impl Datagrams {
         }
     }
 
-    /// Takes in the next datagram: its length, and its sender.
+    /// Receives the next datagram without blocking, and returns its length and sender.
     ///
     /// # Errors
-    /// `WouldBlock` if none waits; else the fate of one that was sent earlier.
+    /// `WouldBlock` if none is queued. Any other error is an ICMP error for an earlier send.
     pub fn try_receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         self.0.try_io(Interest::READABLE, |socket| socket.recv_from(buffer))
     }
 
-    /// Sends a datagram.
+    /// Sends a datagram without blocking.
     ///
     /// # Errors
-    /// The system's; `WouldBlock` if its buffer is full.
+    /// Returns the I/O error, which is `WouldBlock` if the send buffer is full.
     pub fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<usize> {
         self.0.get_ref().send_to(datagram, to)
     }
 }
 
-/// Enlarges the kernel's buffer of the socket, as far as it allows.
+/// Enlarges the socket's receive buffer, as far as the kernel allows.
 fn enlarge_buffer(udp: &UdpSocket) {
     let asked = sockopt::set_socket_recv_buffer_size(udp, RECEIVE_BUFFER);
     match asked.and_then(|()| sockopt::socket_recv_buffer_size(udp)) {

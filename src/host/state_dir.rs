@@ -1,8 +1,8 @@
-//! The state directory: records that survive a crash at any moment, and a lock against a second agent.
+//! Manages the state directory: crash-safe records, and a lock that keeps out a second agent.
 //!
-//! A record is one file: a line with its format and checksum, then JSON. It is written to a temporary file, synced,
-//! renamed over the old one, and the directory synced, so that after a crash either the old or the new one is there,
-//! whole.
+//! A record is one file: a header line with its format and checksum, then JSON. It is written to a temporary file,
+//! synced and renamed over the old one, and then the directory is synced. After a crash, either the old or the new
+//! record exists, intact.
 
 mod error;
 mod former;
@@ -33,7 +33,7 @@ use self::{
 use super::durable;
 pub use crate::bootstrap::NodeRecord;
 
-/// The directory, locked for as long as this value lives.
+/// The state directory, locked until this value is dropped.
 #[derive(Debug)]
 pub struct StateDir {
     path: PathBuf,
@@ -41,10 +41,10 @@ pub struct StateDir {
 }
 
 impl StateDir {
-    /// Makes the directory if it is missing, and locks it.
+    /// Creates the directory if it is missing, and locks it.
     ///
     /// # Errors
-    /// If it cannot be written to, or another agent has it.
+    /// Fails if the directory is not writable, or another agent holds the lock.
     pub fn open(path: &Path) -> Result<Self, StateError> {
         let failed = |action| move |error| StateError::Io { path: path.to_owned(), action, error };
         DirBuilder::new()
@@ -65,7 +65,7 @@ impl StateDir {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
                 let mut holder = String::new();
-                // The holder is named only to help; an unreadable lock changes nothing.
+                // The holder's pid only improves the error message, so a read failure is ignored.
                 lock.read_to_string(&mut holder).ok();
                 return Err(StateError::Locked { path: path.to_owned(), pid: holder.trim().parse().ok() });
             }
@@ -76,10 +76,11 @@ impl StateDir {
         Ok(Self { path: path.to_owned(), _lock: lock })
     }
 
-    /// Looks whether an agent could use the directory now, and changes nothing there. False if one does.
+    /// Checks whether an agent could use the directory, without changing it. Returns false if a running agent holds the
+    /// lock.
     ///
     /// # Errors
-    /// If it could not be made or written to, or the record in it does not serve.
+    /// Fails if the directory could not be created or written, or if the node's record in it is unusable.
     pub fn look(path: &Path) -> Result<bool, StateError> {
         let failed = |action| move |error| StateError::Io { path: path.to_owned(), action, error };
         let writable =
@@ -90,7 +91,7 @@ impl StateDir {
         }
         writable(path).map_err(failed("write to it"))?;
         let lock = match File::open(path.join("lock")) {
-            // Nobody has ever locked it.
+            // No agent has ever locked this directory.
             Err(error) if error.kind() == io::ErrorKind::NotFound => File::open(path),
             opened => opened,
         };
@@ -102,12 +103,12 @@ impl StateDir {
         if dir.legacy_record().is_some() { Ok(true) } else { dir.node().map(|_| true) }
     }
 
-    /// Reads the record of this node; `None` on its first start, and if the record is of a version without node keys and holds
-    /// nothing that must not be lost. An agent migrates a `record 1` before it calls this.
+    /// Reads this node's persistent state. Returns `None` on the first start, or if the record is in a legacy format
+    /// without node keys and holds nothing that must be kept. An agent migrates a `record 1` before it calls this.
     ///
     /// # Errors
-    /// If the record is there and does not read, or is of that version and holds a vote or a cluster: that is never taken for a
-    /// first start.
+    /// Fails if the record is unreadable, or is a legacy record that holds a vote or a cluster. Neither case is ever
+    /// treated as a first start.
     pub fn node(&self) -> Result<Option<NodeRecord>, StateError> {
         match self.load("node")? {
             Some(Unsealed::Present(record)) => Ok(Some(record)),
@@ -117,16 +118,16 @@ impl StateDir {
         }
     }
 
-    /// Writes the record of this node; durable when it returns.
+    /// Writes this node's persistent state atomically and durably.
     ///
     /// # Errors
-    /// If the system refuses; the old record or the new one is there then, whole.
+    /// Fails on an I/O error. Either the old or the new record then exists, intact.
     pub fn keep_node(&self, record: &NodeRecord) -> Result<(), StateError> {
         self.store("node", record)
     }
 
-    /// Reads the addresses of the members of the last run. They only help to find the others, so that an unreadable list
-    /// counts as empty.
+    /// Reads the member addresses cached by the previous run. They are only extra seeds, so an unreadable list counts
+    /// as empty.
     pub fn peers(&self) -> Vec<SocketAddr> {
         let peers = self.load("peers").unwrap_or_else(|error| {
             tracing::info!(%error, "the members of the last run are unknown");
@@ -139,15 +140,15 @@ impl StateDir {
         }
     }
 
-    /// Writes the addresses of the members.
+    /// Caches the members' addresses for the next start.
     ///
     /// # Errors
-    /// If the system refuses.
+    /// Fails on an I/O error.
     pub fn keep_peers(&self, peers: &[SocketAddr]) -> Result<(), StateError> {
         self.store("peers", &peers)
     }
 
-    /// Looks where this directory is, and where it was noted to be.
+    /// Returns the directory's current and recorded locations (machine and inode), which differ if it was copied.
     pub(crate) fn place(&self) -> Place {
         let noted = match self.load("home") {
             Ok(Some(Unsealed::Present(home))) => Some(home),
@@ -156,11 +157,11 @@ impl StateDir {
         Place { noted, here: Home::of(&self.path) }
     }
 
-    /// Notes where this directory is. Without that note nothing is lost but the warning of a copy.
+    /// Records the directory's current location. A failure is only logged, because it merely prevents detecting a copy.
     pub(crate) fn settle(&self, Place { noted, here }: Place) {
         let kept = match here {
             Ok(here) if noted.as_ref() == Some(&here) => Ok(()),
-            // Not synced: one that is torn tells nothing.
+            // No sync is needed: a torn file is simply ignored.
             Ok(here) => fs::write(self.file("home"), seal(&here)),
             Err(error) => Err(error),
         };

@@ -1,4 +1,5 @@
-//! The token of the API: one line in a file that only the agent's user and group can read, and never shown anywhere.
+//! Loads and verifies the API token. It is one line in a file that only the agent's user and group can read, and it is
+//! never logged or displayed.
 
 use std::{
     fmt, io,
@@ -10,39 +11,39 @@ use subtle::ConstantTimeEq as _;
 
 use super::private_file::{self, Fault, MOUNTED, Owner};
 
-/// The shortest token: 128 bits take 22 characters of base64, and with 16 guessing over a local API is hopeless for any
-/// alphabet of ours.
+/// Minimum token length. 128 bits take 22 characters in base64, but 16 characters of any usual alphabet already make
+/// guessing through the local API infeasible.
 const SHORTEST: usize = 16;
-/// The longest token: fits into the head of a request with room to spare.
+/// Maximum token length, which fits easily into a request header.
 const LONGEST: usize = 512;
 
-/// Proof that a request may change things, shown in its `Authorization` header.
+/// The bearer token that authorises API requests, sent in the `Authorization` header.
 #[derive(Clone)]
 pub struct Token(String);
 
-/// Reason for which the file of a token is not used, and what to do about it. Never shows the token.
+/// The reason why the token file is unusable, with a suggested fix. Never includes the token.
 #[derive(Debug, thiserror::Error)]
 #[error("--http-token-file {}: {problem}", path.display())]
 pub struct TokenError {
-    /// The file.
+    /// The path of the token file.
     pub path: PathBuf,
-    /// The problem, and the remedy.
+    /// The problem and a suggested fix.
     pub problem: String,
 }
 
 impl Token {
-    /// Reads the one line of the file, for an agent.
+    /// Reads the token file for use by the agent.
     ///
     /// # Errors
-    /// If it cannot be read, others could read or change it, it belongs to somebody else, or its line is no token.
+    /// Fails if the file is unreadable, accessible to other users or owned by another user, or if the token is invalid.
     pub fn read(path: &Path) -> Result<Self, TokenError> {
         Self::read_from(path, Owner::OursOrRoot)
     }
 
-    /// Reads the one line of the file, for a client of an agent: the agent's user shares it with its group.
+    /// Reads the token file for use by an API client, which may have access through the agent's group.
     ///
     /// # Errors
-    /// As [`Token::read`], except for the owner.
+    /// As for [`Token::read`], except that the owner is not checked.
     pub(crate) fn read_shared(path: &Path) -> Result<Self, TokenError> {
         Self::read_from(path, Owner::Anybody)
     }
@@ -74,19 +75,20 @@ impl Token {
         if line.len() < SHORTEST {
             return Err(format!("holds less than {SHORTEST} characters: {remedy}"));
         }
-        // RFC 6750 allows these behind `Bearer`.
+        // RFC 6750 allows these characters in a bearer token.
         if !line.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte)) {
             return Err(format!("holds other characters than letters, digits and -._~+/=: {remedy}"));
         }
         Ok(Self(line.to_owned()))
     }
 
-    /// The value of an `Authorization` header that shows it.
+    /// Returns the `Authorization` header value for this token.
     pub(crate) fn bearer(&self) -> String {
         format!("Bearer {}", self.0)
     }
 
-    /// True if an `Authorization` header shows it; the time that this takes tells nothing of the token but its length.
+    /// Returns true if an `Authorization` header contains this token. The comparison is constant-time, so it leaks only
+    /// the length.
     pub(crate) fn is_in(&self, authorization: &[u8]) -> bool {
         let Some((scheme, given)) = authorization.split_at_checked("Bearer ".len()) else {
             return false;

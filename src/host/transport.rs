@@ -1,4 +1,5 @@
-//! Streams: each carries one frame each way, its length in four bytes before it.
+//! Implements the gossip TCP transport. Each connection carries one frame in each direction, with a four-byte length
+//! prefix.
 
 use std::{
     io,
@@ -30,42 +31,44 @@ use crate::{
 
 pub use crate::compat::transport::*;
 
-/// Time for a whole exchange; the state of 10,000 members is below 10 MB.
+/// Timeout for a whole request and response. The state of 10,000 members is under 10 MB.
 const EXCHANGE_WITHIN: Duration = Duration::from_secs(10);
-/// Number of streams that others may have open at once; one more takes the place of the eldest that has said nothing yet. With those
-/// that this node opens and the clients of its API they stay below 256 descriptors.
+/// Maximum number of incoming connections. At the limit, a new one evicts the oldest that has not sent a request yet.
+/// Together with outgoing connections and API clients, this stays below 256 file descriptors.
 const MAX_ACCEPTED: usize = 64;
-/// Number of these that may come from one host. Members need one or two at a time, for milliseconds; all that is behind one
-/// address, a translated network too, is so held to less than half and cannot keep the others waiting.
+/// Maximum number of incoming connections from one source. A member needs one or two at a time, for milliseconds. One
+/// address, even a NAT gateway, is thus held to less than half of the total and cannot starve the others.
 const MAX_OF_ONE: usize = 24;
-/// Divisor of the limit of file descriptors: a quarter may be such streams, because the API and the state directory need
-/// theirs.
+/// Divisor that limits incoming connections to a quarter of the file descriptor limit, leaving the rest for the API and
+/// the state directory.
 const STREAM_SHARE: u64 = 4;
-/// Bytes of memory for all frames that come in, of strangers and in answer, beyond the first of each: one that is as long as may be,
-/// which one source may have, and beside it all that a cluster of thousands has to say at a time.
+/// Memory quota in bytes for all incoming requests and responses, excluding the first part of each frame. It fits one
+/// frame of maximum size, which is the per-source limit, plus the concurrent traffic of a cluster of thousands.
 const FRAMES: usize = 5 * MAX_FRAME / 4;
-/// Bytes of memory for all answers that others have not taken yet, in the same shares.
+/// Memory quota in bytes for responses that peers have not read yet. One source may use up to one frame of maximum
+/// size.
 const ANSWERS: usize = 5 * MAX_FRAME / 4;
-/// First bytes of a frame, which are free, and where there are keys all that is read of whoever has none.
+/// Length of a frame's first part, which is exempt from the memory quotas. With encryption enabled, no more than this
+/// is read from a peer that has no valid key.
 const FREE: usize = LONG_FRAME;
-/// Size of the pieces in which the rest is read and written. After each one other tasks have their turn, the API's answers among them: a
-/// fast peer has the next there already.
+/// Chunk size for reading and writing the rest of a frame. The task yields after each chunk, because a fast peer would
+/// otherwise starve other tasks such as the API.
 const PIECE: usize = 64 << 10;
-/// Time for one piece: whoever is slower than 64 KB a second gives back what it holds.
+/// Timeout for one chunk. A peer slower than 64 KB per second is disconnected, which frees its quota.
 const PIECE_WITHIN: Duration = Duration::from_secs(1);
 
-/// A frame as it came. A long one lies in memory of its own, which is the system's again once it is handled: frames of all lengths would
-/// leave holes in the heap that the next ones do not fit into.
+/// A received frame. A large frame gets its own memory mapping, which is returned to the system once it is handled,
+/// because frames of varying sizes would fragment the heap.
 #[derive(Debug)]
 pub enum Frame {
-    /// One that is no longer than what is read first.
+    /// A frame that fits in the first read, stored on the heap.
     Short(Vec<u8>),
-    /// A longer one.
+    /// A larger frame, stored in an anonymous memory mapping.
     Long(MmapMut),
 }
 
 impl Frame {
-    /// The bytes, which are decrypted where they lie.
+    /// Returns the frame's bytes, mutable so that they can be decrypted in place.
     pub fn bytes(&mut self) -> &mut [u8] {
         match self {
             Self::Short(bytes) => bytes,
@@ -74,38 +77,38 @@ impl Frame {
     }
 }
 
-/// A frame that came over a stream of another agent, and the way back for its answer.
+/// A request received from another agent over TCP, with the channel for its response.
 #[derive(Debug)]
 pub struct Request {
-    /// The other end of the stream.
+    /// The peer's address.
     pub from: SocketAddr,
-    /// The frame.
+    /// The request frame.
     pub frame: Frame,
-    /// Takes the answer; dropped if there is none.
+    /// The channel for the response; dropped if there is none.
     pub reply: oneshot::Sender<Answer>,
-    /// Memory that the frame takes until it is handled.
+    /// The frame's memory reservation, held until the frame is handled.
     pub(crate) held: Option<Held>,
 }
 
-/// An answer, and the memory that it takes until it is written.
+/// A response frame, with its memory reservation, which is held until the frame is written.
 #[derive(Debug)]
 pub struct Answer {
     frame: Bytes,
     _held: Held,
 }
 
-/// The answer to a dial, and the memory that it takes until it is handled.
+/// The result of an outgoing TCP request.
 #[derive(Debug)]
 pub struct Dialled {
-    /// The dial.
+    /// The id of the request.
     pub exchange: ExchangeId,
-    /// The frame, or the reason for which there is none.
+    /// The response frame, or the reason why there is none.
     pub answer: Result<Frame, NoAnswer>,
-    /// Memory that the frame takes until it is handled.
+    /// The frame's memory reservation, held until the frame is handled.
     pub(crate) held: Option<Held>,
 }
 
-/// Accounts of what others may have of the streams, and the gate before all that is long.
+/// The quotas on peers' TCP connections and memory use, and the key check that large frames must pass.
 #[derive(Debug, Clone)]
 pub struct Budgets {
     gate: Arc<watch::Sender<Gate>>,
@@ -116,7 +119,7 @@ pub struct Budgets {
 }
 
 impl Budgets {
-    /// Accounts of which nothing is taken.
+    /// Creates the quotas, with nothing reserved.
     pub fn new(gate: Gate) -> Self {
         let share = usize::try_from(descriptors::allowed() / STREAM_SHARE).unwrap_or(MAX_ACCEPTED);
         Self {
@@ -128,29 +131,29 @@ impl Budgets {
         }
     }
 
-    /// Lets others through from now on.
+    /// Replaces the key check for large frames, after the keyring has changed.
     pub(crate) fn change_gate(&self, gate: Gate) {
         self.gate.send_replace(gate);
     }
 
-    /// Takes note of a packet that did not get out.
+    /// Logs a failed send if this host is the cause.
     pub(crate) fn note_unsent(&self, to: SocketAddr, error: &io::Error) {
         self.hindrances.note(to, error);
     }
 
-    /// An answer to a source, if that has not left too many untaken.
+    /// Reserves memory for a response. Returns `None` if the quota for unread responses is exhausted.
     pub(crate) fn answer(&self, to: IpAddr, frame: Bytes) -> Option<Answer> {
         let held = self.answers.take(to, frame.len().saturating_sub(FREE)).ok()?;
         Some(Answer { frame, _held: held })
     }
 
-    /// State of each.
+    /// Returns the current usage of each quota.
     pub fn use_now(&self) -> [Use; 3] {
         [&self.frames, &self.answers, &self.streams].map(|budget| budget.use_now())
     }
 }
 
-/// Accepts streams and hands their frames on, for ever.
+/// Accepts TCP connections and forwards their requests to the event loop. Never returns.
 pub async fn accept(listener: TcpListener, requests: mpsc::Sender<Request>, budgets: Budgets) {
     let mut failures = AcceptFailures::default();
     let (mut streams, mut silent) = (JoinSet::new(), Crowd::default());
@@ -197,7 +200,7 @@ async fn answer(
         Ok(()) = sent_away => None,
     };
     let Some((length, first)) = begin else {
-        // The caller only looked if the port is open, or was silent for too long.
+        // The peer only checked that the port is open, or was idle for too long.
         return tracing::debug!(%from, "no frame");
     };
     let read = match first {
@@ -208,7 +211,7 @@ async fn answer(
         Ok(read) => read,
         Err(error) => {
             tracing::debug!(%from, %error, "no frame");
-            // An empty frame is refused, and counted with all that is not ours.
+            // Forward an empty frame, so that it is rejected and counted with other invalid packets.
             (Frame::Short(Vec::new()), None)
         }
     };
@@ -222,7 +225,7 @@ async fn answer(
     }
 }
 
-/// Opens a stream, from `source` unless that is unspecified, writes the frame and reads the answer.
+/// Connects to a peer, sends the request frame and reads the response. Binds to `source` unless that is unspecified.
 pub async fn dial(dial: Dial, source: IpAddr, budgets: Budgets) -> Dialled {
     let exchange = async {
         let connected = timeout(dial.connect_within, connect(dial.to, source)).await;
@@ -245,7 +248,7 @@ pub async fn dial(dial: Dial, source: IpAddr, budgets: Budgets) -> Dialled {
     Dialled { exchange: dial.exchange, answer, held }
 }
 
-/// Connects from the address that datagrams come from, so that firewalls and other members see one host.
+/// Connects from the same IP address that datagrams are sent from, so that firewalls and other members see one host.
 async fn connect(to: SocketAddr, source: IpAddr) -> io::Result<TcpStream> {
     let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     SockRef::from(&socket).set_tcp_mss(SEGMENT)?;
@@ -255,7 +258,7 @@ async fn connect(to: SocketAddr, source: IpAddr) -> io::Result<TcpStream> {
     socket.connect(to).await
 }
 
-/// The system's error, in words that help.
+/// Translates an I/O error into a more helpful reason for the missing response.
 fn reason(error: io::Error) -> NoAnswer {
     if error.kind() == io::ErrorKind::ConnectionRefused {
         NoAnswer::Refused
@@ -278,7 +281,7 @@ fn failed(why: impl Into<String>) -> NoAnswer {
 async fn write_frame(stream: &mut TcpStream, frame: &[u8]) -> io::Result<()> {
     let length = u32::try_from(frame.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
     let (first, rest) = frame.split_at(frame.len().min(FREE));
-    // In one piece, so that a short frame is one packet.
+    // Use a single write, so that a short frame is one packet.
     stream.write_all(&[&length.to_be_bytes(), first].concat()).await?;
     for piece in rest.chunks(PIECE) {
         timeout(PIECE_WITHIN, stream.write_all(piece)).await??;
@@ -287,7 +290,7 @@ async fn write_frame(stream: &mut TcpStream, frame: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads the beginning of a frame of `length` bytes, all of most.
+/// Reads the first part of a frame of `length` bytes. For most frames, that is the whole frame.
 async fn read_first(stream: &mut TcpStream, length: usize) -> io::Result<Vec<u8>> {
     if length > MAX_FRAME {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "frame too long"));
@@ -297,9 +300,9 @@ async fn read_first(stream: &mut TcpStream, length: usize) -> io::Result<Vec<u8>
     Ok(first)
 }
 
-/// Reads the rest of a frame of `length` bytes, which answers `request` if there is one. Its memory is there only where bytes have
-/// arrived, so that a claim of a length takes nothing, and each piece is taken from the account of its source. Of a long one that does
-/// not show a key where one is wanted no more is read: the beginning says why it is refused.
+/// Reads the rest of a frame of `length` bytes. `request` is set if the frame is a response. Memory is committed and
+/// charged to the source's quota chunk by chunk, so claiming a large length costs nothing. If a large frame fails the
+/// key check, only its first part is returned, which is enough to determine why it is rejected.
 async fn read_rest(
     stream: &mut TcpStream,
     first: Vec<u8>,

@@ -1,8 +1,7 @@
-//! A watchdog over the task that does the work: a thread of its own, which waits for nothing of the agent and ends the
-//! program if that task stands still.
+//! Runs a watchdog thread that exits the process if the event loop stalls. The thread never blocks on the agent.
 //!
-//! The service manager then starts it anew. It cannot be mended from inside: a task that is stuck in a system call or a
-//! loop cannot be taken away, and holds the state directory's lock and the sockets with it.
+//! The service manager then restarts the agent. Recovery within the process is impossible: a task stuck in a system
+//! call or a loop cannot be cancelled, and it holds the state directory's lock and the sockets.
 
 use std::{
     io,
@@ -17,52 +16,52 @@ use std::{
 
 use crate::log::Log;
 
-/// Interval of the looks: the task beats once a second at least.
+/// Interval between checks. The event loop sends a heartbeat at least once a second.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Number of looks without a beat after which the task stands still: less than the 10 s after which the systemd unit loses
-/// its patience, so that the log says why. Looks are counted rather than time, so that a pause of the whole process or
-/// host is no fault.
+/// Number of consecutive checks without a heartbeat after which the event loop counts as stalled. This is less than the
+/// systemd unit's 10 s watchdog timeout, so that the agent can log the cause. Counting checks instead of time means
+/// that a pause of the whole process or host does not trigger it.
 const LOOKS: u32 = 8;
 /// Time allowed for the final log line; logging itself may be what blocks.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
-/// The heartbeat of a task; the task has ended once this is dropped.
+/// A task's heartbeat counter. Dropping it signals to the watchdog that the task has ended.
 #[derive(Debug, Default)]
 pub(crate) struct Pulse(Arc<AtomicU64>);
 
 impl Pulse {
-    /// Beats once. The task calls this each time it comes round.
+    /// Records one heartbeat. The event loop calls this on each iteration.
     pub(crate) fn beat(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-/// The state of a watcher between two looks.
+/// The watchdog's state between checks.
 #[derive(Debug, Default)]
 struct Watcher {
-    /// Number of beats at the last look.
+    /// The heartbeat count at the last check.
     beats: u64,
-    /// Number of looks since the last new beat.
+    /// Number of checks since the heartbeat count last changed.
     looks_without_beat: u32,
 }
 
-/// The result of a look.
+/// The result of one watchdog check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Found {
     Alive,
     StandsStill,
 }
 
-/// The end of a watch.
+/// The reason why the watchdog stopped monitoring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
     StandsStill,
-    /// The task has ended, and its pulse is dropped.
+    /// The task ended and dropped its heartbeat counter.
     Ended,
 }
 
 impl Watcher {
-    /// Looks at the number of beats.
+    /// Compares the heartbeat count with the previous check, and returns whether the task is stalled.
     fn look(&mut self, beats: u64) -> Found {
         self.looks_without_beat = if beats == self.beats { self.looks_without_beat + 1 } else { 0 };
         self.beats = beats;
@@ -70,10 +69,11 @@ impl Watcher {
     }
 }
 
-/// Starts a thread that ends the program if `pulse` stops, with a last line in `log`. For a program of its own, not for an agent inside another.
+/// Starts a thread that logs an error to `log` and exits the process if `pulse` stops. Not for use in an embedded
+/// agent.
 ///
 /// # Errors
-/// If the system gives no thread.
+/// Fails if the thread cannot be spawned.
 pub(crate) fn watch(pulse: &Pulse, log: Log) -> io::Result<()> {
     let pulse = Arc::downgrade(&pulse.0);
     thread::Builder::new().name("watchdog".to_owned()).spawn(move || {
@@ -84,7 +84,7 @@ pub(crate) fn watch(pulse: &Pulse, log: Log) -> io::Result<()> {
     Ok(())
 }
 
-/// Looks at the pulse at intervals, until the task stands still or has ended.
+/// Checks the heartbeat periodically until the task stalls or ends.
 fn await_end(pulse: &Weak<AtomicU64>) -> End {
     let mut watcher = Watcher::default();
     // Nothing is ever sent: this only waits for a bounded time.
@@ -105,11 +105,11 @@ fn give_up(log: Log) {
             "the agent's task has stood still for {LOOKS} s, on a disk that does not answer perhaps: ending, to be \
              started anew"
         );
-        // The line is another thread's to write, which ends with the program.
+        // The log thread writes the line, and would be killed by the exit, so wait for it.
         log.flush();
         logged.send(()).ok();
     };
-    // Without a thread there are no last words.
+    // If the thread cannot be spawned, exit without logging.
     thread::Builder::new().spawn(last_words).ok();
     wait.recv_timeout(LAST_WORDS).ok();
     std::process::exit(1);

@@ -1,4 +1,4 @@
-//! Requests to the agent that come of another configuration.
+//! Defines the commands that apply a configuration change to the running agent.
 
 use tokio::sync::oneshot;
 
@@ -8,23 +8,23 @@ use crate::{
     snapshot::ProviderReport,
 };
 
-/// A request that comes of another configuration.
+/// A command that applies part of a configuration change.
 #[derive(Debug)]
 pub enum ConfigureCommand {
-    /// Announce other endpoints and tags.
+    /// Announce new endpoints and tags to the other nodes.
     Announce {
-        /// The endpoints.
+        /// The local server's new endpoints.
         endpoints: Endpoints,
-        /// The tags.
+        /// This node's new tags.
         tags: Tags,
-        /// Answered once they are announced, or refused.
+        /// The reply, sent once the new metadata is announced or rejected.
         reply: oneshot::Sender<Result<(), MetadataTooLarge>>,
     },
-    /// Take these for the providers.
+    /// Replace the list of seed providers.
     Providers {
-        /// One report a provider, in the order given.
+        /// One report per provider, in the configured order.
         reports: Vec<ProviderReport>,
-        /// Answered once that is so.
+        /// The reply, sent once the list is replaced.
         reply: oneshot::Sender<()>,
     },
 }

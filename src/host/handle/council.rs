@@ -1,4 +1,4 @@
-//! Requests to the agent about the members of the servers.
+//! Defines the commands that query or change the membership of the server's cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,47 +11,47 @@ use crate::{
     node::NodeId,
 };
 
-/// A request about the members of the servers.
+/// A command that queries or changes the membership of the server's cluster.
 #[derive(Debug)]
 pub enum CouncilCommand {
-    /// Ask the other servers' agents for their accounts, each with whom of `about` it sees away.
+    /// Ask other agents for status reports, including which of the nodes in `about` they consider down.
     Survey {
-        /// The nodes.
+        /// The nodes to ask about.
         about: BTreeSet<NodeId>,
-        /// True if those nodes themselves are asked, and not all servers.
+        /// True to query the nodes in `about` themselves; false to query the agents of all servers.
         among: bool,
-        /// The accounts of those that have answered, about a second later at most, and that of this agent.
+        /// The status reports received within about a second, plus this agent's own.
         reply: oneshot::Sender<BTreeMap<NodeId, Account>>,
     },
-    /// Tell each of these agents the place of its server.
+    /// Send each of these agents its server's admission status: added to the cluster, or why it must wait.
     Tell(Vec<(NodeId, Admittance)>),
-    /// Take an operator's wish to the agent beside the leader.
+    /// Forward an operator's membership change request to the leader's agent.
     Wish {
-        /// That agent; it may be this one.
+        /// The leader's agent, which may be this node.
         leader: NodeId,
-        /// The verb.
+        /// The operation: add, remove or replace.
         verb: Verb,
-        /// The agent or member, by id or name.
+        /// The agent or member to change, by id or name.
         node: String,
-        /// The ticket of the plan to carry out; `None` asks for a plan.
+        /// The ticket of a previously returned plan to execute. `None` requests a plan only.
         ticket: Option<u64>,
-        /// The outcome.
+        /// The channel for the request's outcome.
         reply: oneshot::Sender<Outcome>,
     },
-    /// Take in an operator's word that the co-located server is the only voter from now on.
+    /// Record an operator directive that makes the local server the only voter from now on.
     Recover {
-        /// The cluster.
+        /// The cluster to recover.
         cluster_id: ClusterId,
-        /// Answered once it is on disk or refused.
+        /// The reply, sent once the directive is persisted or rejected.
         reply: oneshot::Sender<Result<(), NotDone<ReportRefused>>>,
     },
-    /// Answer the wish of another node.
+    /// Respond to a membership change request that another node forwarded.
     Grant {
-        /// The node.
+        /// The node that sent the request.
         to: NodeId,
-        /// Its wish.
+        /// The original request.
         wish: Wish,
-        /// The answer.
+        /// The response.
         granted: Granted,
     },
 }

@@ -1,4 +1,4 @@
-//! Requests of callers about the members of the servers, and those that come of another configuration.
+//! Implements the `Handle` methods for membership RPCs and configuration changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +11,10 @@ use crate::{
 };
 
 impl Handle {
-    /// Announces other endpoints and tags from now on.
+    /// Announces new endpoints and tags to the other nodes.
     ///
     /// # Errors
-    /// `Stopped` if the agent has ended. The inner error: they are too large to travel, and nothing has changed.
+    /// `Stopped` if the agent has stopped. The inner error means that they are too large to gossip; nothing is changed.
     pub async fn announce(
         &self,
         endpoints: Endpoints,
@@ -23,42 +23,43 @@ impl Handle {
         self.ask(|reply| Command::Configure(ConfigureCommand::Announce { endpoints, tags, reply })).await
     }
 
-    /// Takes these reports for those of the providers, in the order given.
+    /// Replaces the list of seed provider reports, keeping the given order.
     ///
     /// # Errors
-    /// `Stopped` if the agent has ended.
+    /// `Stopped` if the agent has stopped.
     pub(crate) async fn set_providers(&self, reports: Vec<ProviderReport>) -> Result<(), Stopped> {
         self.ask(|reply| Command::Configure(ConfigureCommand::Providers { reports, reply })).await
     }
 
-    /// Asks the other servers' agents for their accounts, each with whom of `about` it sees away.
+    /// Asks the other servers' agents for status reports, including which of the nodes in `about` they consider down.
     ///
     /// # Errors
-    /// `Stopped` if the agent has ended.
+    /// `Stopped` if the agent has stopped.
     pub async fn survey(&self, about: BTreeSet<NodeId>) -> Result<BTreeMap<NodeId, Account>, Stopped> {
         self.ask(|reply| Command::Council(CouncilCommand::Survey { about, among: false, reply })).await
     }
 
-    /// Asks these nodes for their ways to each other.
+    /// Asks the nodes in `about` whether and how they can reach each other.
     ///
     /// # Errors
-    /// `Stopped` if the agent has ended.
+    /// `Stopped` if the agent has stopped.
     pub async fn survey_ways(&self, about: BTreeSet<NodeId>) -> Result<BTreeMap<NodeId, Account>, Stopped> {
         self.ask(|reply| Command::Council(CouncilCommand::Survey { about, among: true, reply })).await
     }
 
-    /// Passes on what concerns the members of the servers and needs no answer.
+    /// Sends a membership command without waiting for a reply.
     ///
     /// # Errors
-    /// `Stopped` if the agent has ended.
+    /// `Stopped` if the agent has stopped.
     pub async fn council(&self, command: CouncilCommand) -> Result<(), Stopped> {
         self.commands.send(Command::Council(command)).await.map_err(|_| Stopped)
     }
 
-    /// Takes an operator's wish to the agent beside the leader; without a ticket it asks for a plan.
+    /// Forwards an operator's membership change request to the leader's agent. Without a `ticket`, only a plan is
+    /// requested.
     ///
     /// # Errors
-    /// `Stopped` if the agent has ended.
+    /// `Stopped` if the agent has stopped.
     pub async fn wish(
         &self,
         leader: NodeId,

@@ -1,28 +1,28 @@
-//! Reasons for which a request to the agent is not done.
+//! Defines the errors that a request to the agent can return.
 
 use std::convert::Infallible;
 
-/// The agent has stopped.
+/// The error returned once the agent has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the agent has stopped")]
 pub struct Stopped;
 
-/// A request that was taken in and is not on disk: a crash would lose it. It is written once the disk takes it. A reset
-/// is not done at all then, and has to be asked for again.
+/// The error for a request that was accepted but could not be persisted, so a crash would lose it. The write is retried
+/// automatically, except for a reset, which has no effect and must be requested again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not on disk yet: {0}")]
 pub struct Unwritten(pub String);
 
-/// The reason why a request is not done; `R` is the machine's refusal of it.
+/// The reason why a request failed. `R` is the state machine's error type for rejecting it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotDone<R = Infallible> {
     /// The agent has stopped.
     #[error(transparent)]
     Stopped(#[from] Stopped),
-    /// The disk refuses it.
+    /// The disk write failed.
     #[error(transparent)]
     Unwritten(#[from] Unwritten),
-    /// It contradicts what is known here.
+    /// The request was rejected because it conflicts with this node's state.
     #[error("{0}")]
     Refused(R),
 }

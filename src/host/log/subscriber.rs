@@ -1,4 +1,4 @@
-//! The form of the log's lines: for a terminal, for the journal, as JSON; and their level, which changes at run time.
+//! Sets up the log format (terminal, journal or JSON) and a level filter that can change at run time.
 
 use std::{
     fmt,
@@ -17,12 +17,12 @@ use tracing_subscriber::{
 
 use super::Log;
 
-/// A hold on the level of the log.
+/// A handle for changing the log level at run time.
 #[derive(Clone)]
 pub struct Levels(Arc<dyn Fn(Targets) + Send + Sync>);
 
 impl Levels {
-    /// Logs by these levels from now on.
+    /// Replaces the active log level filter.
     pub fn set(&self, levels: &Targets) {
         (self.0)(levels.clone());
     }
@@ -34,12 +34,12 @@ impl fmt::Debug for Levels {
     }
 }
 
-/// Reader of standard error.
+/// The kind of destination that standard error is connected to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reader {
     /// A terminal that shows colours.
     Colours,
-    /// systemd's journal, which has the time and takes a priority before each line.
+    /// The systemd journal, which adds its own timestamps and expects a priority prefix on each line.
     Journal,
     /// A file, a pipe or a plain terminal.
     Plain,
@@ -56,8 +56,9 @@ impl Reader {
         )
     }
 
-    /// The reader by what the environment says: the variable `JOURNAL_STREAM` is inherited by children whose standard error is
-    /// another one (systemd.exec(5)), and `NO_COLOR` counts if it is not empty (no-color.org).
+    /// Detects the destination from the environment. `JOURNAL_STREAM` must match `device`, because child processes
+    /// inherit it even if their standard error is redirected (systemd.exec(5)). `NO_COLOR` applies if it is not empty
+    /// (no-color.org).
     fn of(is_terminal: bool, device: &str, [journal, no_color, term]: [&str; 3]) -> Self {
         if !journal.is_empty() && journal == device {
             Self::Journal
@@ -69,17 +70,17 @@ impl Reader {
     }
 }
 
-/// Starts the log of this process on standard error.
+/// Installs the process-wide logger on standard error.
 ///
 /// # Errors
-/// If the system gives no thread.
+/// Fails if the writer thread cannot be spawned.
 pub fn begin(is_json: bool, levels: &Targets) -> io::Result<(Log, Levels)> {
     let reader = Reader::here();
     let log = Log::on_standard_error(reader == Reader::Colours, reader == Reader::Journal)?;
     let lines = tracing_subscriber::fmt()
         .with_max_level(LevelFilter::TRACE)
         .with_writer(log.clone())
-        // They would go to standard error by a macro that panics if that is gone.
+        // Internal errors would be printed by a macro that panics if standard error is closed.
         .log_internal_errors(false)
         .with_ansi(reader == Reader::Colours);
     let levels = match (is_json, reader) {
@@ -94,12 +95,11 @@ fn filtered<S>(lines: S, levels: &Targets) -> Levels
 where
     S: Subscriber + for<'a> LookupSpan<'a> + Send + Sync,
 {
-    // At its finer levels the SDK shows requests with session tokens and key ids: those are never written, whatever
-    // level is asked for.
+    // At debug and trace level, the AWS SDK logs requests with session tokens and key ids. Always suppress those.
     let discreet = filter_fn(|what| !what.target().starts_with("aws_") || *what.level() <= Level::INFO);
     let (asked, handle) = reload::Layer::new(levels.clone());
     lines.with(discreet).with(asked).init();
-    // An error means that the log is gone, which lasts as long as the process.
+    // A reload fails only if the subscriber was dropped, and it lives as long as the process.
     Levels(Arc::new(move |levels| drop(handle.reload(levels))))
 }
 

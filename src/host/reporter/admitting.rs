@@ -1,4 +1,5 @@
-//! Admissions: judges each look at the server's members, has the leader's list changed, and tells those that wait why.
+//! Applies the admission policy to each observation of the cluster: decides the next membership change for the leader,
+//! and explains to waiting servers why they must wait.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +20,7 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// The judge, and what it remembers.
+/// The admission policy, with the state that it keeps between observations.
 #[derive(Debug)]
 pub(super) struct Admitting {
     admission: Admission,
@@ -27,7 +28,7 @@ pub(super) struct Admitting {
     pub(super) policy: Policy,
 }
 
-/// A wish that is understood, or the reason for which it is not.
+/// A resolved membership change request, or the response to send if it cannot be resolved.
 type Understood = Result<Ask, Granted>;
 
 impl Admitting {
@@ -35,7 +36,7 @@ impl Admitting {
         Self { admission: Admission::default(), beholder: Beholder::default(), policy }
     }
 
-    /// The agents beside the members.
+    /// Returns the node ids of the agents that belong to the cluster's members.
     pub(super) fn beside(&mut self, kind: Kind, answer: &Answer, snapshot: &Snapshot) -> BTreeSet<NodeId> {
         self.beholder.beside(kind, answer, snapshot)
     }
@@ -44,7 +45,7 @@ impl Admitting {
         self.beholder.look(facts)
     }
 
-    /// The voters that may go with a change.
+    /// Returns the other failed voters that may be removed together with `change`.
     pub(super) fn gone_beside(&self, change: &Change, look: &Look, now: Instant) -> BTreeSet<ServerId> {
         self.admission.gone_beside(change, look, now)
     }
@@ -58,7 +59,7 @@ impl Admitting {
         self.admission.reconcile(look, safeguards, now)
     }
 
-    /// Judges an operator's wish; returns the change to make now, if it does anything, with what it is answered.
+    /// Evaluates an operator's membership change request. Returns the change to make now, if any, and the response.
     pub(super) fn weigh(
         &mut self,
         (verb, node): (Verb, &str),
@@ -93,7 +94,7 @@ impl Admitting {
     }
 }
 
-/// The agent that takes the place of one that is removed.
+/// Returns the agent whose server will replace a removed member, if exactly one live agent matches.
 fn newcomer(then: &[Then], look: &Look) -> Option<NodeId> {
     let name = match then.first()? {
         Then::Starts(name) | Then::Votes(name) | Then::Admitted(name) => name,
@@ -104,12 +105,12 @@ fn newcomer(then: &[Then], look: &Look) -> Option<NodeId> {
     named.next().map(|(node, _)| *node).filter(|_| named.next().is_none())
 }
 
-/// The agent or member that a person means, as an ask.
+/// Resolves the name or id in an operator's request to an agent or a cluster member.
 fn understood(verb: Verb, node: &str, look: &Look) -> Understood {
     let refuse = |text: String| Err(Granted { verdict: Verdict::Refused, text, newcomer: None });
     let is_named = |(id, agent): &(&NodeId, &Agent)| agent.name == node || id.to_string() == node;
     let agents: Vec<(&NodeId, &Agent)> = look.agents.iter().filter(is_named).collect();
-    // Of several of one name the living one is meant: the others were before it.
+    // If several agents have this name, the live one is meant; the others are its predecessors.
     let living: Vec<_> = agents.iter().filter(|(_, agent)| agent.life == Life::Alive).collect();
     let is_of = |member: &Listed| agents.iter().any(|(id, _)| member.node == Some(**id));
     let is_member = |(id, member): &(&ServerId, &Listed)| {
@@ -128,7 +129,7 @@ fn understood(verb: Verb, node: &str, look: &Look) -> Understood {
             let text = format!("{node} is not on the server's list");
             Err(Granted { verdict: Verdict::Done, text, newcomer: None })
         }
-        // It was removed for itself: what is left is to add it.
+        // For a replacement, the old member has already been removed, so only adding remains.
         (Verb::Add | Verb::Replace, _, [(id, _)]) => Ok(Ask::Add(**id)),
         (Verb::Add | Verb::Replace, _, [_, _, ..]) => refuse(format!(
             "several agents are called {node:?}: name one by its id, which `chronik-agent members` lists"
@@ -142,7 +143,8 @@ fn understood(verb: Verb, node: &str, look: &Look) -> Understood {
     }
 }
 
-/// A change in the server's own terms; `None` for a newcomer that announces no address. The voters `gone` may go with one that is removed.
+/// Translates a membership change into the driver's representation. Returns `None` for a joining server that announces
+/// no address. The voters in `gone` may be removed together with a removed member.
 pub(super) fn member_change(
     change: &Change,
     look: &Look,
@@ -175,19 +177,19 @@ pub(super) fn member_change(
     }
 }
 
-/// The server's own name for a member.
+/// Returns the server's own identifier for a member: the part of `id` after the last `/`.
 pub(super) fn member_name(id: &ServerId) -> String {
     id.to_string().rsplit('/').next().unwrap_or_default().to_owned()
 }
 
-/// The word for each agent whose server is no voter that runs.
+/// Returns the admission status to send to each live agent whose server is not yet a running voter.
 pub(super) fn words(
     (id, endpoint): (ClusterId, Option<EndpointName>),
     look: &Look,
     (outlook, holds): (&Outlook, &BTreeMap<NodeId, Hold>),
     me: NodeId,
 ) -> Vec<(NodeId, Admittance)> {
-    // The one that leads comes first: newcomers of some kinds follow it.
+    // List the leader first, because some kinds of server start by following the first member.
     let (first, others): (Vec<&Listed>, _) =
         look.list.members.values().partition(|member| member.node == Some(me));
     let members: Vec<Voter> =
@@ -196,7 +198,7 @@ pub(super) fn words(
         let listed = look.list.members.values().find(|member| member.node == Some(*node));
         let hold = holds.get(node).map(|hold| held_for(&hold.problem(), hold.remedy()));
         let wait = hold.or_else(|| outlook.waits.get(node).map(held));
-        // One that has run and is blank has lost what others count on.
+        // A member that has run before but now has no data has lost state that the others rely on.
         let has_begun = agent.server == Beside::Begun;
         let is_listed = listed.is_some_and(|it| has_begun || it.has_run != Some(true));
         let runs = listed.is_some_and(|it| it.is_voter && it.has_run != Some(false));
@@ -217,14 +219,15 @@ fn voter(member: &Listed, endpoint: Option<&EndpointName>) -> Voter {
     }
 }
 
-/// A reason to wait that quotes a server's error. The text is cut to what agents accept: 512 bytes without control characters.
+/// Builds a reason to wait that quotes a server's error. The text is cut to what agents accept: 512 bytes without
+/// control characters.
 pub(super) fn held_for(problem: &str, remedy: String) -> Held {
     let mut problem = problem.replace(char::is_control, " ");
     problem.truncate(problem.floor_char_boundary(512));
     Held::Other(problem, remedy)
 }
 
-/// A reason to wait as it is told.
+/// Converts a reason to wait into the form that is sent to the waiting agent.
 fn held(wait: &Wait) -> Held {
     if let Wait::VoterToReplace { voter, .. } = wait {
         Held::VoterToReplace(voter.name.clone())
@@ -240,7 +243,7 @@ fn held(wait: &Wait) -> Held {
     }
 }
 
-/// Those that wait, for readers.
+/// Returns the waiting servers and their reasons, for publication in snapshots.
 pub(super) fn waiting(
     look: &Look,
     waits: &BTreeMap<NodeId, Wait>,

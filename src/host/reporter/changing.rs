@@ -1,4 +1,5 @@
-//! Changes of the members: each is made at the leader, by a look of its own, and one that the server refuses is forgotten.
+//! Applies membership changes through the leader. Each change is based on a fresh observation. A rejected change is not
+//! queued for retry; the next observation decides again.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
@@ -22,7 +23,7 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// The members for readers.
+/// The cluster's members and waiting servers, for publication in snapshots.
 #[derive(Debug, Default)]
 pub(super) struct Members {
     pub(super) listed: Vec<SeenMember>,
@@ -38,18 +39,18 @@ struct Observation<'a> {
     safeguards: Safeguards,
 }
 
-/// The part of the reporter that changes the members.
+/// The part of the reporter task that changes the cluster's membership.
 #[derive(Debug)]
 pub(super) struct Changing {
     driver: Arc<dyn Driver>,
-    /// The addresses of the server that the agent announces.
+    /// The local server's endpoints, as announced by this agent.
     own: Endpoints,
     handle: Handle,
     admitting: Admitting,
     refusals: Refusals,
     replication: ReplicationMonitor,
     newcomers: Newcomers,
-    /// True while members come or go.
+    /// True while a membership change is in progress, which shortens the polling interval.
     pub(super) is_under_way: bool,
 }
 
@@ -72,7 +73,8 @@ impl Changing {
         self.refusals.trouble(now()).or_else(|| self.replication.trouble())
     }
 
-    /// Judges the members by this answer; beside the leader makes the one change that follows, or tells those that wait why.
+    /// Evaluates the membership in the server's latest status. If the local server is the leader, makes at most one
+    /// change, or notifies waiting servers of why they must wait.
     pub(super) async fn admit(&mut self, answer: &Answer, cluster: &Cluster) -> Result<Members, Stopped> {
         let Some(ability) = self.driver.ability() else {
             self.is_under_way = false;
@@ -130,7 +132,7 @@ impl Changing {
         let mut health = self.driver.probe(answer).await;
         health.up.insert(answer.identity.member.clone());
         let are_all_up = answer.members.iter().all(|it| health.up.contains(&it.member));
-        // Only the leader's agent has something to judge where all are up.
+        // If all members are up, only the leader's agent has anything to decide.
         let accounts = if leads || !are_all_up { self.handle.survey(about).await? } else { BTreeMap::new() };
         let snapshot = self.handle.snapshot();
         consult_agents(kind, answer, &snapshot, &accounts, &mut health);
@@ -197,8 +199,8 @@ impl Changing {
         if is_here { Ok(()) } else { self.driver.change(&member_change, look.list.version).await }
     }
 
-    /// Reports a newcomer with its number at once, where the list has no index and may have nothing but numbers: nobody else could
-    /// say whose that is.
+    /// Reports a newly added voter and its member number immediately, if the server's configuration has no index. Such
+    /// a configuration may list only numbers, and no other agent would know which node has the new one.
     async fn tell_newcomer(
         &self,
         change: &Change,
@@ -220,12 +222,12 @@ impl Changing {
         };
         match self.handle.establish(report).await {
             Err(NotDone::Stopped(stopped)) => Err(stopped),
-            // A refusal is told at the next look, which reports the same.
+            // The next poll repeats this report and surfaces any rejection.
             Ok(()) | Err(NotDone::Unwritten(_) | NotDone::Refused(_)) => Ok(()),
         }
     }
 
-    /// Tells a newcomer why the server that leads does not take it in.
+    /// Notifies a joining server's agent of why the leader refuses to add it.
     async fn tell_refused(&self, change: &Change, trouble: String, cluster: &Cluster) -> Result<(), Stopped> {
         let (Change::AdmitLearner(newcomer) | Change::AdmitVoter(newcomer)) = change else { return Ok(()) };
         let remedy = "fix that on the leader's host".to_owned();
@@ -234,7 +236,8 @@ impl Changing {
         self.handle.council(CouncilCommand::Tell(vec![(newcomer.node, word)])).await
     }
 
-    /// Answers an operator's wish by a look of its own after this answer, and makes the first step of its plan if that is asked for.
+    /// Handles an operator's membership change request using a fresh observation, and executes the first step of the
+    /// plan if requested.
     pub(super) async fn grant(
         &mut self,
         wished: Wished,
@@ -270,7 +273,7 @@ impl Changing {
         wished.answering.send(granted, &self.handle).await
     }
 
-    /// The name under which servers announce their address for other members.
+    /// Returns the name of the endpoint under which servers announce their peer address.
     fn peer_endpoint(&self, answer: &Answer) -> Option<EndpointName> {
         let me = answer.members.iter().find(|member| member.member == answer.identity.member);
         let mine = self.own.iter().find(|(_, address)| me.is_some_and(|me| me.addresses.contains(address)));

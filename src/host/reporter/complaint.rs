@@ -1,15 +1,15 @@
-//! Trouble with the server beside the agent, said once in the log, and at a bounded rate.
+//! Logs problems with the local server, without repeats and at a limited rate.
 
 use std::time::{Duration, Instant};
 
-/// The shortest time between two complaints.
+/// Minimum interval between warnings.
 const EVERY: Duration = Duration::from_secs(60);
 
-/// The last complaint.
+/// The state for deduplicating and rate-limiting warnings about the local server.
 #[derive(Debug)]
 pub(super) struct Complaint {
     server: String,
-    /// The trouble that was said, while it lasts.
+    /// The last logged problem, until it is resolved.
     said: Option<String>,
     at: Option<Instant>,
 }
@@ -19,7 +19,8 @@ impl Complaint {
         Self { server, said: None, at: None }
     }
 
-    /// Says it, unless it was said, or something else just was. What is no news is for those who look closely.
+    /// Logs a warning, unless it repeats the last one or another was logged recently. If `is_news` is false, the
+    /// problem is expected and is logged at debug level instead.
     pub(super) fn make(&mut self, trouble: &str, is_news: bool, now: Instant) {
         if !is_news {
             tracing::debug!(server = %self.server, "{trouble}");
@@ -28,7 +29,7 @@ impl Complaint {
         }
     }
 
-    /// True if it is said now.
+    /// Returns true if `trouble` should be logged now, and if so records it as logged.
     fn is_due(&mut self, trouble: &str, now: Instant) -> bool {
         let is_said = self.said.as_deref() == Some(trouble);
         let is_soon = self.at.is_some_and(|at| now < at + EVERY);
@@ -39,7 +40,7 @@ impl Complaint {
         true
     }
 
-    /// The trouble is over.
+    /// Logs that the server has recovered, if a problem was logged earlier.
     pub(super) fn end(&mut self, now: Instant) {
         if self.said.take().is_some() {
             self.at = Some(now);

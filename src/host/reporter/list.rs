@@ -1,4 +1,4 @@
-//! The voters that a server lists, each with the agent beside it, as far as that is known.
+//! Maps the voters in the server's cluster configuration to their agents.
 
 use crate::{
     bootstrap::{Cluster, EstablishedReport, Voter, VoterRef, VoterReport},
@@ -8,18 +8,18 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// The voters of a server's own list.
+/// The voters in the cluster configuration that the local server reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct List {
     kind: Kind,
     voters: Vec<VoterReport>,
-    /// The highest number of a member, those without a vote included.
+    /// The highest member number, including non-voting members.
     highest_number: Option<u16>,
 }
 
 impl List {
-    /// The voters in an answer; none while one of them is known by neither agent nor address, since a list without it would
-    /// promise a smaller quorum.
+    /// Extracts the voters from the server's status. The list is empty if any voter has neither a known agent nor an
+    /// address, because omitting it would understate the quorum.
     pub(super) fn of(kind: Kind, answer: &Answer, snapshot: &Snapshot) -> Self {
         let voters = answer.members.iter().filter(|member| member.votes);
         let report = |member: &ServerMember| {
@@ -34,8 +34,9 @@ impl List {
         }
     }
 
-    /// The report of this list; `None` while no leader says that it is a committed one. Of lists without an index the leader's own is the
-    /// only one that is known to be as new as any: others are told only where the word of its agent does not count yet.
+    /// Returns a report of this voter list, or `None` if the list is not known to be committed, for example without a
+    /// leader. If the configuration has no index, only the leader's copy is known to be current, so a follower's copy
+    /// is reported only while the leader's agent has no authority to report.
     pub(super) fn report(
         &self,
         cluster: &Cluster,
@@ -48,7 +49,8 @@ impl List {
         is_committed.then(|| self.told(cluster, answer)).flatten()
     }
 
-    /// This list in words that others understand, committed or not; `None` while a voter in it is not known.
+    /// Converts this voter list to a report, whether or not it is committed. Returns `None` if any voter is
+    /// unidentified.
     pub(super) fn told(&self, cluster: &Cluster, answer: &Answer) -> Option<EstablishedReport> {
         (!self.voters.is_empty()).then(|| EstablishedReport {
             cluster_id: cluster.id,
@@ -59,7 +61,7 @@ impl List {
         })
     }
 
-    /// True if these are the voters that count in `cluster`.
+    /// Returns true if this list matches the accepted voters of `cluster`.
     pub(super) fn is_of(&self, cluster: &Cluster) -> bool {
         let is_it = |report: &VoterReport, voter: &Voter| {
             let is_named = match &report.voter {
@@ -75,7 +77,7 @@ impl List {
             && self.voters.iter().all(|reference| cluster.voters.iter().any(|voter| is_it(reference, voter)))
     }
 
-    /// The agent beside a member, by the server's name for it.
+    /// Returns the agent of the member that the server identifies as `member`.
     pub(super) fn agent<'a>(
         &self,
         member: &str,
@@ -87,8 +89,11 @@ impl List {
     }
 }
 
-/// The agent beside a member, as long as gossip knows it: the one that holds its data or was given its number, else the one that
-/// announces its address, else, for a member of which only the id is known, the one that the last list has and that is beside no other.
+/// Finds a cluster member's agent among the gossip members. In order of preference, it is:
+///
+/// 1. the agent that reported the member's data, or that was assigned its member number;
+/// 2. the agent that announces the member's address;
+/// 3. for a member known only by its id, the only agent in the accepted voter list that matches no other member.
 pub(super) fn agent<'a>(
     kind: Kind,
     answer: &Answer,
@@ -96,7 +101,7 @@ pub(super) fn agent<'a>(
     snapshot: &'a Snapshot,
 ) -> Option<&'a Member> {
     known_agent(kind, answer, member, snapshot).or_else(|| {
-        // A number that nobody has been told yet is another member's than those of the last list.
+        // A member with an unknown number is new, so it cannot match an agent in the accepted voter list.
         let is_nameless = |member: &&ServerMember| {
             member.addresses.is_empty()
                 && member.number.is_none()
@@ -128,8 +133,8 @@ fn known_agent<'a>(
     if let Some(id) = numbered(member, snapshot) {
         return members.get(&id);
     }
-    // An agent that announces the address of a member may be a new one on its host, whose blank server must not take that member's
-    // place: it would vote on what it has never seen.
+    // An agent that announces a member's address may be a new agent on the same host. Its server has no data and must
+    // not take that member's place, or it would vote without the member's log.
     let cluster = snapshot.founding.cluster.as_ref();
     let may_be_it = |agent: &Member| {
         member.has_run != Some(true)
@@ -144,19 +149,19 @@ fn known_agent<'a>(
     announcing.first().copied()
 }
 
-/// The agent that holds a member's data.
+/// Returns the agent that reported having this member's data.
 fn holder(kind: Kind, answer: &Answer, member: &ServerMember, snapshot: &Snapshot) -> Option<NodeId> {
     answer.member_id(kind, member).and_then(|id| snapshot.founding.holders.get(&id)).copied()
 }
 
-/// The agent that the last list has beside this member, though it may be gone since.
+/// Returns the agent that the accepted voter list records at this member's address. That agent may no longer exist.
 pub(super) fn listed(member: &ServerMember, snapshot: &Snapshot) -> Option<NodeId> {
     let voters = snapshot.founding.cluster.iter().flat_map(|cluster| &cluster.voters);
     let is_it = |voter: &&Voter| voter.endpoints.values().any(|address| member.addresses.contains(address));
     voters.filter(is_it).find_map(|voter| voter.id)
 }
 
-/// The agent whose server was given the number of this member, which no other ever gets.
+/// Returns the agent whose server was assigned this member's number. Numbers are never reused.
 pub(super) fn numbered(member: &ServerMember, snapshot: &Snapshot) -> Option<NodeId> {
     voter(member.number?, snapshot)?.id
 }
@@ -165,7 +170,7 @@ fn voter(number: u16, snapshot: &Snapshot) -> Option<&Voter> {
     snapshot.founding.cluster.as_ref()?.voters.iter().find(|voter| voter.ordinal == Some(number))
 }
 
-/// An answer in which the server has named its members by their numbers alone, with the addresses that their agents announce.
+/// Fills in the addresses of members that the server lists only by number, using their agents' announced endpoints.
 pub(super) fn with_addresses(kind: Kind, answer: Answer, snapshot: &Snapshot) -> Answer {
     let address = |number: u16| {
         let voter = voter(number, snapshot)?;
@@ -190,7 +195,7 @@ fn reference(kind: Kind, answer: &Answer, member: &ServerMember, snapshot: &Snap
     if let Some(id) = listed(member, snapshot) {
         return Some(VoterRef::Id(id));
     }
-    // Nobody announces it, or nobody is heard of yet: it stands in the list by its address.
+    // No known agent announces this member, so identify it by its address.
     let name: EndpointName = kind.facts().endpoints.first()?.names.first()?.parse().ok()?;
     Some(VoterRef::Endpoint(name, member.addresses.first()?.clone()))
 }

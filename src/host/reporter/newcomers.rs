@@ -1,17 +1,18 @@
-//! Newcomers of servers that take their place on the list themselves once they have started: until then each stands on it by the word of
-//! the agent beside the leader, so that the rules count it.
+//! Tracks pending joins for kinds of server that add themselves to the cluster when they start. Until then, the
+//! leader's agent treats each admitted server as a member, so that the admission policy counts it.
 
 use crate::{
     admission::Change,
     servers::{Answer, MemberChange, ServerMember},
 };
 
-/// Those that were let in and are not on the server's own list.
+/// The servers that have been admitted but do not yet appear in the cluster configuration.
 #[derive(Debug, Default)]
 pub(super) struct Newcomers(Vec<ServerMember>);
 
 impl Newcomers {
-    /// Notes a change that is made; true if the server's own list has nothing to do with it.
+    /// Records an admission, or the removal of a pending join. Returns true if that completes the change, so that no
+    /// request to the server is needed.
     pub(super) fn take(&mut self, change: &Change, made: &MemberChange) -> bool {
         match (change, made) {
             (
@@ -19,7 +20,7 @@ impl Newcomers {
                 MemberChange::Admit { name, address, number, votes, .. },
             ) => {
                 self.0.push(ServerMember {
-                    // It has no name of its own before it has started.
+                    // The server has no member id until it starts, so use its agent's id.
                     member: newcomer.node.to_string(),
                     name: name.clone(),
                     addresses: vec![address.clone()],
@@ -39,7 +40,7 @@ impl Newcomers {
         }
     }
 
-    /// The answer with those that its list does not have yet.
+    /// Returns the server's status with the pending joins added as members, and forgets those that have completed.
     pub(super) fn complete(&mut self, answer: &Answer) -> Answer {
         let is_there = |newcomer: &ServerMember| {
             answer.members.iter().any(|member| member.addresses == newcomer.addresses)

@@ -53,7 +53,7 @@ impl ReplicationMonitor {
         }
     }
 
-    /// The error of the latest attempt to restore replicas.
+    /// Returns the error of the latest attempt to restore replicas.
     pub(super) fn trouble(&self) -> Option<String> {
         self.restore_error.clone()
     }

@@ -1,4 +1,5 @@
-//! One look at the members of the server: its list, who of them runs, and what the agents say, all of one step.
+//! Builds one observation of the cluster for the admission policy, combining the cluster configuration, member health
+//! and the agents' status reports from a single poll.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,46 +19,48 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// The part of a leader's index that one must have applied to have caught up: nine tenths, as etcd itself has it
-/// (`readyPercent`).
+/// The fraction of the leader's index, in tenths, that a learner must have applied to count as caught up. It matches
+/// etcd's `readyPercent`.
 const CAUGHT_UP: u64 = 9;
 const OF_TEN: u64 = 10;
 
-/// The rules by which the operator wants members to come and go.
+/// The operator's policy for adding and removing cluster members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Policy {
-    /// `--voters`.
+    /// `--voters`: the maximum number of voters.
     pub(crate) voters: Option<VoterCount>,
     /// `--replace-failed`; `None` for `never`.
     pub(crate) replace_failed: Option<Duration>,
-    /// True if a group key is set.
+    /// True if a gossip encryption key is configured.
     pub(crate) has_group_key: bool,
 }
 
-/// The agents beside the members, as long as anybody remembers them.
+/// The builder of observations. It remembers each member's agent, even after gossip has forgotten that agent.
 #[derive(Debug, Default)]
 pub(super) struct Beholder {
-    /// The agent that was last known beside each member, by the server's name for it: one that is forgotten since is gone.
+    /// The last known agent of each member, keyed by the server's member id. An agent that gossip has forgotten counts
+    /// as gone.
     known: BTreeMap<String, NodeId>,
 }
 
-/// The facts of one look.
+/// The inputs from which one observation of the cluster is built.
 pub(super) struct Facts<'a> {
     pub(super) kind: Kind,
     pub(super) ability: Ability,
     pub(super) answer: &'a Answer,
-    /// The members that run, by the server's names for them.
+    /// The members that are up, by the server's member ids.
     pub(super) up: &'a BTreeSet<String>,
     pub(super) accounts: &'a BTreeMap<NodeId, Account>,
     pub(super) snapshot: &'a Snapshot,
     pub(super) cluster: &'a Cluster,
-    /// The addresses of the server that the agent announces.
+    /// The local server's endpoints, as announced by this agent.
     pub(super) own: &'a Endpoints,
     pub(super) policy: Policy,
 }
 
 impl Beholder {
-    /// The agents beside the members of an answer, whether they are members of the gossip still or not.
+    /// Updates the mapping from members to agents, and returns the agents' ids, including agents that gossip has
+    /// forgotten.
     pub(super) fn beside(&mut self, kind: Kind, answer: &Answer, snapshot: &Snapshot) -> BTreeSet<NodeId> {
         self.known.retain(|member, _| answer.members.iter().any(|listed| listed.member == *member));
         for member in &answer.members {
@@ -70,7 +73,7 @@ impl Beholder {
         self.known.values().copied().collect()
     }
 
-    /// The look of these facts.
+    /// Builds the observation that the admission policy evaluates.
     pub(super) fn look(&self, facts: &Facts<'_>) -> Look {
         let members: BTreeMap<ServerId, Listed> =
             facts.answer.members.iter().filter_map(|member| self.listed(facts, member)).collect();
@@ -122,14 +125,15 @@ impl Facts<'_> {
         founding.map_or(self.cluster.voters.len(), |founding: &Founding| founding.founders().len())
     }
 
-    /// The numbers that the agents have on disk, where members have some.
+    /// Returns the highest member number that each agent has persisted, or `None` if this cluster does not number its
+    /// members.
     fn numbers(&self) -> Option<Numbers> {
         let has_numbers = self.answer.members.iter().any(|member| member.number.is_some());
         let on_disk = self.accounts.iter().filter_map(|(node, account)| Some((*node, account.number?)));
         has_numbers.then(|| Numbers { on_disk: on_disk.collect() })
     }
 
-    /// The member of the gossip.
+    /// Looks up a node in the gossip member list.
     fn gossips(&self, node: NodeId) -> Option<&Member> {
         self.snapshot.membership.members.get(&node)
     }
@@ -138,8 +142,8 @@ impl Facts<'_> {
         self.gossips(node).map(|member| member.name.to_string())
     }
 
-    /// The name under which servers of this kind announce their address for other members: that of the own one, which is on the
-    /// list.
+    /// Returns the name of the endpoint that holds a server's peer address: the local endpoint that appears in the
+    /// cluster configuration, or else the default for this kind of server.
     pub(super) fn endpoint(&self) -> Option<EndpointName> {
         let me = self.answer.members.iter().find(|member| member.member == self.answer.identity.member);
         let is_mine =
@@ -148,7 +152,7 @@ impl Facts<'_> {
         named.or_else(|| self.kind.facts().endpoints.first()?.names.first()?.parse().ok())
     }
 
-    /// The address that an agent announces for other members.
+    /// Returns the peer address that an agent announces for its server.
     fn address(&self, node: NodeId) -> Option<String> {
         let endpoints = &self.gossips(node)?.endpoints;
         let named = self.endpoint().and_then(|name| endpoints.get(&name).cloned());
@@ -167,7 +171,8 @@ impl Facts<'_> {
         if is_me || member.votes || has_caught_up { Seen::CaughtUp } else { Seen::Up }
     }
 
-    /// An agent, as it is seen here and, if it is away, by the living agents of the voters.
+    /// Describes an agent for the admission policy. If the agent is down, includes whether all live voters' agents
+    /// agree.
     fn agent(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> Agent {
         let gossips = self.gossips(node);
         let is_me = node == self.snapshot.about.id;
@@ -189,17 +194,17 @@ impl Facts<'_> {
                 }
             }),
             role: gossips.map_or(Role::Server, |member| member.role),
-            // The own server answers.
+            // The local server has just responded, so it has been started.
             server: account
                 .map_or(if is_me { Beside::Begun } else { Beside::Unknown }, |it| it.server.into()),
             is_proven: self.policy.has_group_key && (is_me || account.is_some()),
-            // One that leaves for good wishes its removal itself.
+            // An agent that leaves permanently requests its own removal.
             is_leaving: false,
             address: self.address(node),
         }
     }
 
-    /// True if all other agents of voters that live have answered that this one is away.
+    /// Returns true if the live agents of all other voters have confirmed that `node` is down.
     fn is_away_for_all(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> bool {
         let lives = |id: &&NodeId| self.gossips(**id).is_some_and(|member| member.status.is_active());
         let others = voters.iter().filter(|id| **id != node && **id != self.snapshot.about.id);

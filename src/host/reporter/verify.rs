@@ -1,4 +1,4 @@
-//! Verifies that the server which answered is the local one, and that it is in the cluster it was told to be in.
+//! Verifies that the server which responded is the local one, and that it is in the expected cluster.
 
 use super::list;
 use crate::{
@@ -79,7 +79,8 @@ impl Verifier<'_> {
         })
     }
 
-    /// A server is the local one if this agent announces its peer address or has reported its data before.
+    /// Returns the state and the problem if the responding server is not the local one. A server is local if this agent
+    /// announces its peer address or has reported its data before.
     fn not_local(&self) -> Option<(LocalServerState, String)> {
         let Self { answer, snapshot, .. } = *self;
         let (kind, url) = (self.driver.kind(), self.driver.place());

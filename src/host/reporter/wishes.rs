@@ -1,4 +1,4 @@
-//! Wishes of operators about the members, on their way to the agent beside the leader.
+//! Defines operators' membership change requests, as delivered to the leader's agent.
 
 use tokio::sync::oneshot;
 
@@ -8,30 +8,30 @@ use crate::{
     node::NodeId,
 };
 
-/// A wish that the reporter is to answer.
+/// A membership change request for the reporter task to handle.
 #[derive(Debug)]
 pub(crate) struct Wished {
-    /// The verb.
+    /// The operation: add, remove or replace.
     pub(crate) verb: Verb,
-    /// The agent or member, by id or name.
+    /// The agent or member to change, by id or name.
     pub(crate) node: String,
-    /// True if the first step of its plan is to be made, false if only the plan is asked for.
+    /// True to execute the first step of the plan; false to only return the plan.
     pub(crate) does: bool,
-    /// The way back.
+    /// The destination of the response.
     pub(crate) answering: Answering,
 }
 
-/// The way back of an answer.
+/// The destination of the response to a membership change request.
 #[derive(Debug)]
 pub(crate) enum Answering {
-    /// To this agent's own API.
+    /// A client of this agent's own API.
     Here(oneshot::Sender<Outcome>),
-    /// To another node.
+    /// The node that forwarded the request, with the original request.
     There(NodeId, Wish),
 }
 
 impl Answering {
-    /// Sends the answer.
+    /// Sends the response to the requester.
     pub(super) async fn send(self, granted: Granted, handle: &Handle) -> Result<(), Stopped> {
         match self {
             Self::Here(reply) => {

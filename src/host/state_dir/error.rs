@@ -1,4 +1,4 @@
-//! Errors of the state directory: each names the path and the remedy.
+//! Defines state directory errors. Each message names the path and a fix.
 
 use std::{io, path::PathBuf};
 
@@ -6,68 +6,69 @@ use rustix::io::Errno;
 
 use crate::bootstrap::Reason;
 
-/// A fault of the state directory, and what to do about it.
+/// A problem with the state directory, with a suggested fix.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
-    /// The system refused.
+    /// A file system operation failed.
     #[error("--state-dir {}: cannot {action}: {error}; {}", .path.display(), remedy(.error))]
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// The act that failed.
+        /// The operation that failed.
         action: &'static str,
-        /// The system's words.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// Another agent has it.
+    /// Another agent holds the directory's lock.
     #[error(
         "--state-dir {} is in use by another agent{}; stop that one, or give this one a directory of its own",
         .path.display(),
         .pid.map(|pid| format!(" (process {pid})")).unwrap_or_default()
     )]
     Locked {
-        /// The directory.
+        /// The path of the state directory.
         path: PathBuf,
-        /// The process that has it, from the lock file.
+        /// The pid of the lock holder, read from the lock file.
         pid: Option<u32>,
     },
-    /// Others may look into it, and it holds other things, so that it cannot just be closed.
+    /// Other users can access the directory, and the agent cannot restrict its mode because it contains unrelated
+    /// files.
     #[error(
         "--state-dir {} is open to others (mode {mode:04o}) and holds {other:?}, which is not the agent's: give the agent a directory of its own, or chmod 700 this one",
         .path.display()
     )]
     Open {
-        /// The directory.
+        /// The path of the state directory.
         path: PathBuf,
-        /// Its mode.
+        /// The directory's permission bits.
         mode: u32,
-        /// One of those things.
+        /// The name of one unrelated file in the directory.
         other: String,
     },
-    /// A record is of a version in which nodes had no keys, and holds a vote or a cluster.
+    /// The record is in a legacy format without node keys, and holds a vote or a cluster.
     #[error(
         "{} is of an earlier version, in which nodes had no keys, and holds a vote or a cluster: run `chronik-agent bootstrap reset`, and where servers hold data, once each has, `chronik-agent bootstrap adopt`",
         .path.display()
     )]
     Former {
-        /// The file.
+        /// The path of the record file.
         path: PathBuf,
     },
-    /// A record is damaged, or was never one.
+    /// The file is corrupt, or is not one of the agent's records.
     #[error(
         "{} does not read ({problem}); an older copy would take votes back: run `chronik-agent bootstrap reset`, or remove the whole directory, to start as a new node",
         .path.display()
     )]
     Damaged {
-        /// The file.
+        /// The path of the record file.
         path: PathBuf,
-        /// The mistake in it.
+        /// A description of the corruption.
         problem: String,
     },
 }
 
 impl StateError {
-    /// The reason for which a node whose record this is about votes nothing.
+    /// Returns the reason to report for why this error stops the node from voting in bootstrap.
     pub(crate) fn reason(&self) -> Reason {
         match self {
             Self::Former { .. } => Reason::OldRecord,
@@ -78,7 +79,7 @@ impl StateError {
     }
 }
 
-/// The remedy if the system refuses.
+/// Returns a suggested fix for an I/O error.
 fn remedy(error: &io::Error) -> &'static str {
     let is = |errnos: &[Errno]| errnos.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()));
     if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {

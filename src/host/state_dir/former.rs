@@ -1,8 +1,8 @@
-//! Records of versions in which nodes had no keys: their votes are nobody's that others could verify.
+//! Inspects legacy records from versions without node keys. Other nodes cannot verify the unsigned votes in them.
 
 use serde_json::Value;
 
-/// True if such a record holds no vote and no cluster, so that nothing is lost if its node becomes another one.
+/// Returns true if a legacy record holds no vote and no cluster, so that the node can safely start with a new identity.
 pub(super) fn is_blank(json: &[u8]) -> bool {
     let Ok(record) = serde_json::from_slice::<Value>(json) else { return false };
     let Some(Value::Object(founding)) = record.get("founding") else { return false };

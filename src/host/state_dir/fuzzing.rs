@@ -1,4 +1,4 @@
-//! Fuzz target: records as a damaged disk or another version may leave them.
+//! Fuzzes the parsing of records, as a damaged disk or another version might leave them.
 
 use std::net::SocketAddr;
 
@@ -7,9 +7,9 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::record::{FORMAT, Unsealed, checksum, seal, unseal};
 use crate::bootstrap::NodeRecord;
 
-/// Checks that a record which reads is written as bytes that read as the same record.
+/// Checks that any record which parses also survives a round trip through serialisation.
 pub(crate) fn record(data: &[u8]) {
-    // Hardly any input has the right checksum, so that each is tried with it too.
+    // Random input almost never has a valid checksum, so also try it with one added.
     let head = format!("{FORMAT}{}\n", checksum(data));
     let sealed = [head.as_bytes(), data, b"\n"].concat();
     for file in [data, &sealed] {

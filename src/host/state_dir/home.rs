@@ -1,4 +1,4 @@
-//! The place of a state directory, noted in it: a copy of the directory, such as that in an image of a host, is told by it.
+//! Records a state directory's location inside it, so that a copy, for example in a machine image, can be detected.
 
 use std::{fs, io, os::unix::fs::MetadataExt as _, path::Path};
 
@@ -6,17 +6,17 @@ use serde::{Deserialize, Serialize};
 
 use super::record::checksum;
 
-/// A machine, and a directory on it.
+/// The fingerprint of a directory's location: its machine and inode.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Home {
-    /// Digest of the machine's id, which is nobody else's business; `None` if it has none.
+    /// A hash of `/etc/machine-id`, which is confidential; `None` if the machine has no id.
     machine: Option<String>,
-    /// File number of the directory.
+    /// The directory's inode number.
     directory: u64,
 }
 
 impl Home {
-    /// The home of a directory of this machine.
+    /// Returns the location fingerprint of a local directory.
     pub(super) fn of(dir: &Path) -> io::Result<Self> {
         let machine = fs::read("/etc/machine-id").ok().filter(|id| !id.trim_ascii().is_empty());
         let digest = |id: Vec<u8>| checksum(&[b"chronik-agent home 1 ", id.trim_ascii()].concat());
@@ -24,17 +24,17 @@ impl Home {
     }
 }
 
-/// The place of a directory as it is, and as it was noted.
+/// The current and the recorded location of a state directory.
 #[derive(Debug)]
 pub(crate) struct Place {
-    /// The home that was noted in it, if that reads.
+    /// The location recorded in the directory, if readable.
     pub(super) noted: Option<Home>,
-    /// Its home now, or why that cannot be told.
+    /// The current location, or the error from determining it.
     pub(super) here: io::Result<Home>,
 }
 
 impl Place {
-    /// True if the directory is known to be a copy of another one, or to have come from another machine.
+    /// Returns true if the directory is known to be a copy, or to come from another machine.
     pub(crate) fn has_moved(&self) -> bool {
         matches!((&self.noted, &self.here), (Some(noted), Ok(here)) if noted != here)
     }

@@ -43,7 +43,8 @@ impl StateDir {
         Ok(())
     }
 
-    /// The node's record and the file's content, if it is a valid `record 1`. [`Self::node`] reports anything else.
+    /// Returns the node's record and the file's content, if it is a valid `record 1`. [`Self::node`] reports anything
+    /// else.
     pub(super) fn legacy_record(&self) -> Option<(LegacyRecord, Vec<u8>)> {
         let bytes =
             fs::read(self.file("node")).ok().filter(|bytes| bytes.starts_with(RECORD_1.as_bytes()))?;

@@ -1,4 +1,4 @@
-//! The modes of the state directory and its files, also of one that was made by other means.
+//! Restricts the permissions of the state directory and its files, even if the agent did not create them.
 
 use std::{
     ffi::OsStr,
@@ -10,15 +10,15 @@ use std::{
 
 use super::error::StateError;
 
-/// Mode of the directory: for the agent's user alone.
+/// Mode of the state directory: accessible only to the agent's user.
 pub(super) const DIR_MODE: u32 = 0o700;
-/// Mode of the files in it.
+/// Mode of the files in the state directory.
 pub(super) const FILE_MODE: u32 = 0o600;
 
-/// Takes the rights of others away from the directory and the records in it.
+/// Removes group and other permissions from the directory and its records.
 ///
-/// A directory that holds other things is left as it is and refused, because it may be one of the system. A directory of
-/// another user is used as it is, because volumes of containers are like that.
+/// A directory that is open to others and contains unrelated files is rejected instead, because it may be a system
+/// directory. A directory owned by another user is used unchanged, because that is common for container volumes.
 pub(super) fn tighten(dir: &Path) -> Result<(), StateError> {
     let failed = |error| StateError::Io { path: dir.to_owned(), action: "look at its mode", error };
     let found = fs::metadata(dir).map_err(failed)?;
@@ -62,7 +62,7 @@ fn set(path: &Path, mode: u32) -> Result<(), StateError> {
     })
 }
 
-/// True for the lock, a record, one being written, and the directory that a fresh file system has.
+/// Returns true for names expected in a state directory: the lock, records, temporary files and `lost+found`.
 fn is_ours(name: &OsStr) -> bool {
     let record =
         matches!(Path::new(name).extension().and_then(OsStr::to_str), Some("json" | "new" | "chronik-agent"));

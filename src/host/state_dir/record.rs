@@ -1,13 +1,13 @@
-//! A record as bytes: a line with its format and checksum, then JSON.
+//! Encodes and decodes the record file format: a header line with the format and checksum, then JSON.
 
 use serde::{Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
 
-/// The first words of every record.
+/// The header prefix of the current record format.
 pub(super) const FORMAT: &str = "chronik-agent keyed record 1 sha256 ";
 /// The header of the format without node keys, which is migrated at startup.
 pub(super) const RECORD_1: &str = "chronik-agent record 1 sha256 ";
-/// The first words of records of former formats.
+/// The header prefixes of legacy record formats.
 const FORMER: [&str; 2] = [RECORD_1, "chronik-agent record 2 sha256 "];
 
 pub(super) fn checksum(json: &[u8]) -> String {
@@ -22,12 +22,12 @@ pub(super) fn seal<T: Serialize>(record: &T) -> Vec<u8> {
     file
 }
 
-/// A record that may be of a former format.
+/// A record with a verified checksum, in either the current or a legacy format.
 #[derive(Debug, PartialEq)]
 pub(super) enum Unsealed<T> {
-    /// It is of the present one.
+    /// A parsed record in the current format.
     Present(T),
-    /// It is of a former one; its JSON.
+    /// The raw JSON of a record in a legacy format.
     Former(Vec<u8>),
 }
 
