@@ -24,8 +24,8 @@ pub(super) fn check(variables: &[String], options: &Options) -> Result<(), Confi
     if slips.is_empty() { Ok(()) } else { Err(ConfigError::UnknownVariables(slips.join(", "))) }
 }
 
-/// True if, for lack of this flag, the agent could run without encryption or authentication, bootstrap a second cluster, or start
-/// without its state.
+/// Returns true if omitting this flag could make the agent run without encryption or authentication, bootstrap a second
+/// cluster, or start without its state.
 fn is_unsafe_to_miss(flag: &str, options: &Options) -> bool {
     const RESTRICTIONS: [&str; 3] = ["join-only", "cluster-id", "founders"];
     match flag {

@@ -213,7 +213,7 @@ impl Parser<'_> {
     }
 }
 
-/// True if ignoring the setting would disable encryption or authentication, or allow a second cluster.
+/// Returns true if ignoring the setting would disable encryption or authentication, or allow a second cluster.
 fn is_protective(setting: &Flag) -> bool {
     setting.name.ends_with("-file") || matches!(setting.name, "require-encryption" | "join-only" | "founders")
 }

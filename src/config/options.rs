@@ -38,7 +38,7 @@ impl Options {
         Ok(())
     }
 
-    /// True if any source sets this flag.
+    /// Returns true if any source sets this flag.
     pub(super) fn is_given(&self, flag: &str) -> bool {
         self.given.contains_key(flag) || (flag == "config" && self.config.is_some())
     }

@@ -14,7 +14,7 @@ use crate::config::Advertise;
 pub struct InterfaceAddr {
     /// The name of the network interface.
     pub name: String,
-    /// The address.
+    /// The IP address.
     pub ip: IpAddr,
     /// True if the interface is up and has a link.
     pub is_up: bool,
@@ -59,7 +59,7 @@ pub enum AdvertiseError {
     NoInterface {
         /// The requested interface name.
         name: String,
-        /// The interfaces that have an address.
+        /// The interfaces that have an address, listed in the error message.
         there: String,
     },
     /// This host has no address in the requested network.
@@ -69,7 +69,7 @@ pub enum AdvertiseError {
     NotInNetwork {
         /// The requested network.
         network: String,
-        /// The addresses of this host.
+        /// This host's addresses, listed in the error message.
         there: String,
     },
     /// The bound socket does not support the requested address's IP family.
@@ -208,8 +208,8 @@ fn rank(addr: &InterfaceAddr) -> Rank {
     }
 }
 
-/// True for the bridge names of Docker, libvirt, podman, LXC and the usual container networks; inside a container the
-/// interface is `eth0`.
+/// Returns true for the bridge names of Docker, libvirt, podman, LXC and common container networks. Inside a container
+/// the interface is `eth0`, which does not match.
 fn is_bridge(name: &str) -> bool {
     ["docker", "br-", "virbr", "veth", "podman", "cni", "lxc", "lxdbr", "flannel", "cali"]
         .iter()

@@ -41,20 +41,17 @@ use crate::{
     wire::{KeyChange, Keyring, MAX_DATAGRAM},
 };
 
-/// Maximum number of datagrams handled before timers must run. It exceeds what the socket buffer can hold after a
-/// pause.
+/// Maximum datagrams handled before timers must run; more than the socket buffer can hold after a pause.
 const DATAGRAMS_BEFORE_TIMERS: usize = 2_048;
 /// Time after which a loop iteration takes no more commands or TCP frames, so that a flood cannot delay waiting
 /// clients. The largest frame may start just before this limit and take another 10 ms.
 const INPUT_A_TURN: Duration = Duration::from_millis(2);
-/// Lower and upper bound on the time spent on datagrams per loop iteration. Within them, datagrams get as much time as
-/// other input took in the previous iteration, so that TCP traffic leaves half of the time for failure detection.
+/// Minimum and maximum time for datagrams per loop iteration. Within these, datagrams get as long as other input took
+/// in the previous iteration, so that TCP traffic leaves half of the time for failure detection.
 const DATAGRAMS_A_TURN: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(10));
-/// Time per loop iteration for starting outgoing TCP requests. After a large frame only one is started, and the rest
-/// wait for the next iteration.
+/// Time per loop iteration for starting TCP requests. After a large frame, only one starts and the rest wait.
 const DIALS_A_TURN: Duration = Duration::from_millis(3);
-/// Time allowed for announcing that this node is leaving. The rest of the shutdown time is for the API to finish its
-/// responses.
+/// Time allowed for announcing the leave. The rest of the shutdown time is for the API's last responses.
 const GOODBYE_WITHIN: Duration = LEAVE_WITHIN.saturating_sub(Duration::from_millis(1_500));
 
 /// The reason why a run of the agent ended.
@@ -121,8 +118,7 @@ pub(super) struct Core {
 #[derive(Default)]
 struct Dials {
     under_way: JoinSet<Dialled>,
-    /// True if the last loop iteration ran out of time for starting requests. Each may have to encode thousands of
-    /// members.
+    /// True if the last loop iteration ran out of time to start requests. Each may encode thousands of members.
     are_behind: bool,
 }
 
@@ -208,7 +204,7 @@ impl Core {
         self.machine.gossip().keyring()
     }
 
-    /// Runs the event loop until the agent has left the cluster. The other tasks keep running until `self` is dropped.
+    /// Runs the event loop until the agent has left the cluster. The other tasks run until `self` is dropped.
     pub(super) async fn run(&mut self, stop: impl Future<Output = ()>) -> Ended {
         tokio::pin!(stop);
         let mut buffer = vec![0; MAX_DATAGRAM + 1];
@@ -227,8 +223,7 @@ impl Core {
                 Some(update) = self.inputs.updated.recv() => Wake::Update(update),
                 () = self.alarm.wait(due, now()) => Wake::Time,
             };
-            // A hung disk write counts as a stall, because without its disk the agent can neither vote nor learn an
-            // outcome.
+            // A hung disk write counts as a stall: without its disk, the agent can neither vote nor learn an outcome.
             if self.saving.is_idle() {
                 self.watched.pulse.beat();
             }
@@ -316,8 +311,7 @@ impl Core {
         self.publisher.refresh(now);
     }
 
-    /// Handles queued datagrams until this loop iteration has lasted `share`. Returns the number handled if time ran
-    /// out, or `None` if the socket is drained.
+    /// Handles queued datagrams until this iteration has lasted `share`. Returns their count if time ran out.
     fn take_datagrams(&mut self, buffer: &mut [u8], share: Duration, now: Instant) -> Option<usize> {
         let mut count = 0;
         while now.elapsed() < share {
@@ -379,9 +373,8 @@ impl Core {
         }
     }
 
-    /// Starts persisting any changed state. Waits only for a new epoch, because nothing may be sent until that is on
-    /// disk. The bootstrap logic itself holds back messages that depend on unsaved state, so a slow disk does not block
-    /// gossip.
+    /// Starts persisting changed state. Waits only for a new epoch, which must be on disk before anything is sent.
+    /// Bootstrap holds back its own messages that depend on unsaved state, so a slow disk does not block gossip.
     async fn persist(&mut self, now: Instant) {
         while self.saving.begin(&mut self.machine, now) && self.machine.awaits_save() {
             if let Some(written) = self.saving.ended().await {
@@ -478,8 +471,7 @@ impl Core {
         }
     }
 
-    /// Restarts as a new node, if nothing depends on the current id. Called when the state directory turns out to be a
-    /// copy, or older than what other nodes remember.
+    /// Restarts as a new node if the state is a copy or outdated, provided that nothing depends on the current id.
     fn renew_key(&mut self) {
         if let Some(founding) = self.machine.bootstrap().afresh((self.new_key)()) {
             tracing::warn!(node = %founding.node_id(), "another record has this node's key; it goes on under a new id");
