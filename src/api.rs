@@ -1,4 +1,4 @@
-//! The shapes of the HTTP API's answers and requests, which the HTTP layer writes and the command line reads.
+//! Defines the request and response bodies of the HTTP API, shared by the HTTP server and the CLI client.
 
 pub mod configuration;
 mod discovery;
@@ -30,132 +30,134 @@ use crate::{
 
 pub use crate::counters::Counters;
 
-/// Name of the header that carries the index of an answer, for the next long poll.
+/// The response header that carries the change index, which a client passes to its next long poll.
 pub const INDEX_HEADER: &str = "x-chronik-index";
 
-/// A duration in the form of a field named `*_s`: seconds, to the millisecond.
+/// Converts a duration to seconds, rounded to the millisecond, for a `*_s` field.
 pub fn seconds(duration: Duration) -> f64 {
     (duration.as_secs_f64() * 1000.0).round() / 1000.0
 }
 
-/// `GET /v1/members`.
+/// The response to `GET /v1/members`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Members {
-    /// The cluster.
+    /// The cluster name.
     pub cluster: ClusterName,
-    /// The id of the agent that answers.
+    /// The id of the responding agent.
     #[serde(rename = "self")]
     pub myself: NodeId,
-    /// Grows with every change.
+    /// The change index for long polling. It increases whenever the membership changes.
     pub index: u64,
-    /// By id.
+    /// The members, sorted by id.
     pub members: Vec<Member>,
 }
 
-/// `GET /v1/members`.
+/// The response to `GET /v1/members`.
 // `Members` and `Member` can be built by literal and cannot gain fields, so the agent sends these two supersets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Members")]
 #[non_exhaustive]
 pub struct VersionedMembers {
-    /// The cluster.
+    /// The cluster name.
     pub cluster: ClusterName,
-    /// The id of the agent that answers.
+    /// The id of the responding agent.
     #[serde(rename = "self")]
     pub myself: NodeId,
-    /// Grows with every change.
+    /// The change index for long polling. It increases whenever the membership changes.
     pub index: u64,
-    /// By id.
+    /// The members, sorted by id.
     pub members: Vec<VersionedMember>,
 }
 
-/// One member.
+/// A member of the gossip cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Member")]
 #[non_exhaustive]
 pub struct VersionedMember {
-    /// All other fields.
+    /// All fields of the member other than `version`.
     #[serde(flatten)]
     pub member: Member,
-    /// The version of its agent; null if it reports none, as 0.1.0 does.
+    /// The member's agent version; null if it reports none, as with version 0.1.0.
     #[serde(default)]
     pub version: Option<String>,
 }
 
-/// A member that the agent has forgotten: the data of a `gone` event of `GET /v1/events`.
+/// A member that was removed from the member list: the payload of a `gone` event from `GET /v1/events`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Gone {
-    /// Its id.
+    /// The member's node id.
     pub id: NodeId,
-    /// Its name for people.
+    /// The member's human-readable name.
     pub name: NodeName,
 }
 
-/// One member.
+/// A member of the gossip cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Member {
-    /// Its id.
+    /// The member's node id.
     pub id: NodeId,
-    /// Its name for people.
+    /// The member's human-readable name.
     pub name: NodeName,
-    /// The address of its gossip.
+    /// The member's gossip address.
     pub addr: SocketAddr,
-    /// Its state of life, as far as it is known.
+    /// The member's liveness status, as seen by the responding agent.
     pub status: MemberStatus,
-    /// Its part in the cluster.
+    /// The member's role in the cluster.
     pub role: Role,
-    /// True for the agent that answers.
+    /// True if this member is the responding agent.
     #[serde(rename = "self")]
     pub myself: bool,
-    /// Free metadata.
+    /// User-defined key/value metadata.
     pub tags: Tags,
-    /// Its server's addresses.
+    /// The named addresses of the member's server.
     pub endpoints: Endpoints,
-    /// The number of this start of it; a later start has a larger one.
+    /// A number that identifies the member's current run. It increases with every restart.
     pub epoch: Epoch,
-    /// The state of its server, if that reports itself or is asked; else null.
+    /// The state of the member's server; null if that server neither sends heartbeats nor is polled by its agent.
     #[serde(default)]
     pub server: Option<founding::ServerState>,
-    /// The time of the last change of its status.
+    /// The time of the last status change.
     pub since: Time,
-    /// Seconds since it was heard from directly; null if it is known by hearsay only.
+    /// Seconds since the last direct contact with the member; null if it is known only through other members.
     pub last_heard_s: Option<f64>,
-    /// True if it comes and goes: suspected or called failed again and again within seconds.
+    /// True if the member is flapping: repeatedly suspected or declared failed within seconds.
     pub degraded: bool,
-    /// Smoothed round trip of datagrams to it in seconds; null until it has answered one.
+    /// The smoothed UDP round-trip time to the member, in seconds; null until it has answered a probe.
     pub rtt_s: Option<f64>,
-    /// The way of its last answer: `datagram`; `stream` if datagrams are lost; `others` if only others reach it; null before.
+    /// The path of the member's last reply: `datagram` (UDP), `stream` (TCP, because UDP is lost) or `others` (only
+    /// through other members). Null before the first reply.
     pub reach: Option<Reach>,
-    /// Its coordinate in the network, by its own account; null until it has given one.
+    /// The network coordinate that the member reports; null until it has reported one.
     #[serde(default)]
     pub coordinate: Option<Coordinate>,
-    /// The source of its address: a provider, or `gossip`; `self` for the agent that answers, if no provider lists it.
+    /// The source of the member's address: a provider name or `gossip`; `self` for the responding agent if no provider
+    /// lists it.
     pub source: String,
 }
 
-/// The coordinate of a node in the network: a round trip between two nodes takes about as long as the distance of their
-/// positions and both heights in sum.
+/// A node's Vivaldi network coordinate. The estimated round-trip time between two nodes is the distance between their
+/// positions plus both heights.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Coordinate {
     /// Position along each axis, in seconds.
     pub position_s: [f64; DIMENSIONS],
-    /// Height, in seconds.
+    /// The latency of the node's own access link, in seconds. It is added to every estimate.
     pub height_s: f64,
-    /// Error of estimates by the node's own account: a share of the round trip, 1 if it knows nothing.
+    /// The node's own estimate of its error, as a fraction of the round-trip time; 1 if it has no measurements.
     pub error: f64,
 }
 
-/// A share in the form of an answer: to a thousandth.
+/// Rounds a fraction to three decimal places for use in a response.
 pub fn share(share: f64) -> f64 {
     (share * 1000.0).round() / 1000.0
 }
 
-/// `GET /v1/quorum`.
+/// The response to `GET /v1/quorum`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Quorum {
-    /// Grows with every change.
+    /// The change index for long polling. It increases whenever the quorum state changes.
     pub index: u64,
-    /// The answer in one word.
+    /// The overall quorum status.
     pub status: QuorumStatus,
     /// True if a majority of the voters of a bootstrapped cluster is alive.
     pub has_quorum: bool,
@@ -165,118 +167,118 @@ pub struct Quorum {
     pub voters_alive: usize,
     /// Number of voters that must be alive for a quorum.
     pub required: usize,
-    /// `--bootstrap-expect`, or null.
+    /// The value of `--bootstrap-expect`; null if it is not set.
     pub expect: Option<u16>,
-    /// True if as many servers as expected are alive.
+    /// True if the expected number of servers is alive.
     pub expect_met: bool,
-    /// The set that the majority is counted in.
+    /// The set of nodes over which the majority is counted.
     pub basis: Basis,
     /// The voters that are not alive.
     pub missing: Vec<Missing>,
-    /// True if the view is old.
+    /// True if this agent's view may be out of date, because it was paused or hears from no other member.
     pub stale: bool,
-    /// The reasons for the status, a sentence each.
+    /// The reasons for the status, one sentence each.
     pub reasons: Vec<String>,
 }
 
 /// A voter that is not alive.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Missing {
-    /// Its id; absent for a voter that is known by an endpoint only.
+    /// The voter's node id; absent if the voter is known only by an endpoint.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<NodeId>,
-    /// Its name for people, or else its endpoint or id.
+    /// The voter's human-readable name, or else its endpoint or id.
     pub name: String,
-    /// Its state of life; absent if it was not seen since this agent started.
+    /// The voter's liveness status; absent if it has not been seen since this agent started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<MemberStatus>,
-    /// The time since which its vote is missing.
+    /// The time at which the voter became unavailable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<Time>,
 }
 
-/// `GET /v1/self`.
+/// The response to `GET /v1/self`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Myself {
-    /// Grows with every change of any member.
+    /// The change index for long polling. It increases whenever any member changes.
     pub index: u64,
-    /// The cluster.
+    /// The cluster name.
     pub cluster: ClusterName,
     /// This agent's id.
     pub id: NodeId,
-    /// Its name for people.
+    /// This agent's human-readable name.
     pub name: NodeName,
-    /// Its part in the cluster.
+    /// This agent's role in the cluster.
     pub role: Role,
-    /// Its state of life as the others are told; null before the first view.
+    /// The liveness status that this agent announces to other members; null until its member list is initialised.
     pub status: Option<MemberStatus>,
-    /// The address given to the others.
+    /// The gossip address advertised to other members.
     pub addr: SocketAddr,
-    /// The reason for that address.
+    /// An explanation of how the advertised address was chosen.
     pub addr_because: String,
-    /// The address of its gossip, as bound.
+    /// The address to which the gossip sockets are bound.
     pub bound: SocketAddr,
-    /// Free metadata.
+    /// User-defined key/value metadata.
     pub tags: Tags,
-    /// Its server's addresses.
+    /// The named addresses of the local server.
     pub endpoints: Endpoints,
-    /// The number of this start; a later start has a larger one.
+    /// A number that identifies this agent's current run. It increases with every restart.
     pub epoch: Epoch,
-    /// The time of this start.
+    /// The time at which this agent started.
     pub started: Time,
-    /// True once it has been in contact with another agent.
+    /// True once this agent has been in contact with another agent.
     pub joined: bool,
-    /// True while it says goodbye.
+    /// True while this agent is leaving the cluster.
     pub leaving: bool,
-    /// Its coordinate in the network; null before its first probe was answered.
+    /// This agent's network coordinate; null until one of its probes has been answered.
     #[serde(default)]
     pub coordinate: Option<Coordinate>,
-    /// The last report of the co-located server; null before the first.
+    /// The local server's last report; null before the first one.
     pub server: Option<founding::Server>,
-    /// The co-located server as its driver saw it last; null without `--server`.
+    /// The local server's state when its driver last polled it; null without `--server`.
     #[serde(default)]
     pub driver: Option<founding::Driver>,
 }
 
-/// `GET /v1/info`.
+/// The response to `GET /v1/info`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Info {
-    /// The index of the membership; counters change without it.
+    /// The change index of the membership. Counters can change without increasing it.
     pub index: u64,
     /// The version of the agent.
     pub version: String,
-    /// The providers compiled in.
+    /// The optional features compiled in: `dns`, `aws` or `tls`.
     pub features: Vec<String>,
     /// This agent's id.
     pub id: NodeId,
-    /// The time of this start.
+    /// The time at which this agent started.
     pub started: Time,
     /// The configuration in use, secrets masked.
     pub config: Settings,
-    /// The bounds of this API.
+    /// The size and concurrency limits of this API.
     pub limits: Limits,
-    /// The encryption of gossip.
+    /// The gossip encryption status.
     pub encryption: keys::Encryption,
-    /// The bootstrap in short.
+    /// A summary of the bootstrap state.
     pub founding: Founding,
-    /// Counts since the start.
+    /// Counters since the agent started.
     pub counters: Counters,
 }
 
-/// The bootstrap in short; `GET /v1/bootstrap` has all of it.
+/// A summary of the bootstrap state. `GET /v1/bootstrap` returns the details.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Founding {
-    /// The instruction to the server.
+    /// The decision: what the local server should do.
     pub decision: founding::DecisionName,
-    /// The cluster that is known here; null before.
+    /// The id of the cluster known to this agent; null if it knows none yet.
     pub cluster_id: Option<ClusterId>,
-    /// True once a server has reported that the cluster's group exists.
+    /// True once a server has reported that the cluster has formed.
     pub established: bool,
-    /// The index of the newest list of voters.
+    /// The version of the latest known voter list.
     pub config_index: u64,
 }
 
-/// The configuration in use; each field is the flag of that name.
+/// The configuration in use. Each field holds the value of the flag with the same name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[expect(missing_docs, reason = "each field is the flag of that name, which `--help` explains")]
 pub struct Settings {
@@ -314,75 +316,75 @@ pub struct Settings {
     pub on: Vec<String>,
 }
 
-/// The bounds of this API.
+/// The size and concurrency limits of the HTTP API.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Limits {
-    /// Largest body of a request in bytes.
+    /// The maximum size of a request body, in bytes.
     pub body_bytes: usize,
-    /// Largest head of a request in bytes.
+    /// The maximum size of the request line and headers, in bytes.
     pub head_bytes: usize,
-    /// Most headers of a request.
+    /// The maximum number of headers in a request.
     pub headers: usize,
-    /// Most connections from this host, and as many from others.
+    /// The maximum number of open connections. It applies separately to local and to exposed listeners.
     pub connections: usize,
-    /// Most requests that wait for a change at one time.
+    /// The maximum number of concurrent long polls.
     pub long_polls: usize,
-    /// The longest wait for a change, in seconds.
+    /// The maximum duration of a long poll, in seconds.
     pub wait_s: f64,
 }
 
-/// `POST /v1/join`.
+/// The request body of `POST /v1/join`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JoinRequest {
-    /// `ADDR` or `ADDR:PORT`.
+    /// The gossip addresses of the agents to contact, each as `ADDR` or `ADDR:PORT`.
     pub addrs: Vec<String>,
 }
 
-/// The answer to `POST /v1/join`.
+/// The response to `POST /v1/join`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinAnswer {
-    /// Number of addresses that worked.
+    /// The number of addresses that were contacted successfully.
     pub joined: usize,
-    /// The result for each address, in the order asked.
+    /// The result for each address, in request order.
     pub results: Vec<JoinResult>,
 }
 
-/// The result of the contact to one address.
+/// The result of trying to join through one address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinResult {
-    /// The address.
+    /// The address that was contacted.
     pub addr: SocketAddr,
-    /// The reason why it failed; null if it worked.
+    /// The error message; null on success.
     pub error: Option<String>,
 }
 
-/// The answer to `DELETE /v1/members/{id}`.
+/// The response to `DELETE /v1/members/{id}`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ForgetAnswer {
-    /// The member that is forgotten.
+    /// The id of the member that was removed from the member list.
     pub forgotten: NodeId,
-    /// True if it goes on counting against the largest number of servers, because it may have given a vote.
+    /// True if the member still counts towards the maximum number of servers for bootstrap, because it may have voted.
     pub counts: bool,
 }
 
-/// The answer to `POST /v1/leave`.
+/// The response to `POST /v1/leave`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LeaveAnswer {
-    /// True: the goodbye is said, and the agent stops.
+    /// Always true: the agent has announced that it is leaving and is shutting down.
     pub left: bool,
 }
 
 /// An error: an RFC 9457 problem document, `application/problem+json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Problem {
-    /// `about:blank`: the status says everything about the kind.
+    /// Always `about:blank`: the HTTP status code identifies the kind of error.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The status in words.
+    /// The reason phrase of the HTTP status code.
     pub title: String,
-    /// The status.
+    /// The HTTP status code.
     pub status: u16,
-    /// The problem with this request, and the remedy.
+    /// A description of what is wrong with the request, and how to fix it.
     pub detail: String,
 }

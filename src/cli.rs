@@ -1,4 +1,5 @@
-//! The command line: without a subcommand it runs the agent, with one it is a client of a running agent's API.
+//! Defines the command line. Without a subcommand the program runs the agent; most subcommands are clients of a running
+//! agent's API.
 
 pub mod act;
 mod adopt;
@@ -53,7 +54,7 @@ pub use self::{
 };
 use crate::config::Options;
 
-/// Finds the other members of a clustered server, gossips with them, and tells the server who is there.
+/// Discovery and bootstrap sidecar for clustered servers that also repairs the cluster.
 #[derive(Debug, Parser)]
 #[command(
     name = "chronik-agent",
@@ -65,78 +66,112 @@ use crate::config::Options;
                   configuration."
 )]
 pub struct Cli {
-    /// A task other than running the agent.
+    /// The subcommand to run instead of the agent.
     #[command(subcommand)]
     pub command: Option<Command>,
-    /// The settings of the agent.
+    /// The agent's own flags.
     #[command(flatten)]
     pub options: Options,
 }
 
-/// A task other than running the agent.
+/// A subcommand, which runs instead of the agent.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Who is there; exit code 2 where nobody matches
+    /// List the members of the gossip cluster
+    ///
+    /// Exits with code 2 if no member matches.
     Members(members::MembersArgs),
-    /// How long a round trip between two members takes, measured or estimated; exit code 2 where it is not known
+    /// Show the round-trip time between two members
+    ///
+    /// The time is measured or estimated from network coordinates. Exits with code 2 if it is not known.
     Rtt(rtt::RttArgs),
-    /// Each event of the agent as it comes, in a pipe as one line of JSON, until Ctrl-C
+    /// Stream the agent's events
+    ///
+    /// Runs until Ctrl-C. If the output is not a terminal, prints each event as one line of JSON.
     Monitor(monitor::MonitorArgs),
-    /// Who reaches whom, by UDP or TCP, as each agent says; exit code 1 where somebody does not reach another
+    /// Show UDP and TCP connectivity between agents
+    ///
+    /// Each agent reports its own view. Exits with code 1 if any agent has trouble reaching another.
     Reachability(reachability::ReachabilityArgs),
-    /// Whether there is a majority, as far as the agent can see; exit code 2 where there is none
+    /// Show whether a majority of the voters is alive
+    ///
+    /// The result is this agent's view. Exits with code 2 if there is no quorum.
     Quorum(show::ShowArgs),
-    /// What the server is to do: wait, bootstrap the cluster, resume or join; and what an operator may change about it
+    /// Show or change the bootstrap decision
+    ///
+    /// The decision tells the local server to wait, bootstrap a new cluster, resume or join. The subcommands let an
+    /// operator change it.
     Bootstrap(bootstrap::BootstrapArgs),
-    /// What each provider last said, and when it is asked next
+    /// Show each seed provider's last result and next poll
     Discovery(show::ShowArgs),
-    /// The agent itself
+    /// Show the identity and state of this agent
     #[command(name = "self")]
     Myself(show::ShowArgs),
-    /// Version, configuration, limits and counters of the agent
+    /// Show the agent's version, configuration, limits and counters
     Info(show::ShowArgs),
-    /// Waits until something is so, and prints the answer; exit code 3 where it does not come in time
+    /// Wait until a condition is met
+    ///
+    /// Prints the response that met the condition. Exits with code 3 on timeout.
     Wait(wait::WaitArgs),
-    /// Waits for the decision, fills a command from it, and becomes that command
+    /// Wait for the bootstrap decision, then start the server
+    ///
+    /// Renders the server's arguments, environment and configuration files from the decision, then replaces this
+    /// process with the server.
     Exec(exec::ExecArgs),
-    /// Makes the agent contact these addresses now; exit code 1 where none works
+    /// Tell the agent to join other agents now
+    ///
+    /// Exits with code 1 if none of the addresses can be joined.
     Join(act::JoinArgs),
-    /// The members of the servers' own group; and to add, remove or replace one, where the agents know the server (--server)
+    /// List, add, remove or replace members of the server cluster
+    ///
+    /// Requires an agent that was started with --server.
     Voters(voters::VotersArgs),
-    /// Makes the agent say goodbye and stop; --for-good takes its server off the members first
+    /// Leave the gossip cluster gracefully and stop the agent
+    ///
+    /// With --for-good, the local server is first removed from the server cluster.
     Leave(act::LeaveArgs),
-    /// Forgets a failed or left member: it is gone from every view until it shows that it lives
+    /// Remove a failed or left member from the member list
+    ///
+    /// The member reappears if it turns out to be alive.
     Forget(forget::ForgetArgs),
-    /// Asks one provider once, without an agent; exit code 2 for no address, 4 where the provider fails
+    /// Query a seed provider once, without an agent
+    ///
+    /// Exits with code 2 if no address is found, and with code 4 if the provider fails.
     Discover(discover::DiscoverArgs),
-    /// Whether the agent answers, for health checks of containers: exit code 0 or 1
+    /// Check that the agent is responding
+    ///
+    /// Intended for container health checks. Exits with code 0 if healthy, and with code 1 otherwise.
     Health(act::HealthArgs),
-    /// Runs a few agents on this host and shows how they find each other, until Ctrl-C
+    /// Run a demo cluster on this host
+    ///
+    /// Starts a few agents and shows how they discover each other. Runs until Ctrl-C.
     Demo(demo::DemoArgs),
-    /// The configuration of the agent: shown with the source of each value, or read again
+    /// Show, reload or change the agent's configuration
     Config(settings::ConfigArgs),
-    /// Sets tags of the agent while it runs, or takes some away
+    /// Set or remove tags on the running agent
     Tags(settings::TagsArgs),
-    /// Makes a new key for --encrypt-key-file and prints it
+    /// Generate a gossip encryption key for --encrypt-key-file
     Keygen,
-    /// Shows and changes the keys of all members, over the cluster; exit code 1 where a member did not follow
+    /// Manage gossip encryption keys across the cluster
+    ///
+    /// Exits with code 1 if any member does not respond or fails to apply the change.
     Keys(keys::KeysArgs),
-    /// Collects what somebody needs who is asked for help
+    /// Collect diagnostics for troubleshooting
     Debug(debug::DebugArgs),
-    /// Prints the completions for a shell
+    /// Print a shell completion script
     Completions(generate::CompletionsArgs),
-    /// Prints the manual page
+    /// Print the manual page
     Man(generate::ManArgs),
 }
 
 impl Cli {
-    /// Reads the command line of this process.
+    /// Parses this process's command line.
     ///
     /// # Errors
-    /// Wrong usage; and the texts of `--help` and `--version`.
+    /// Fails on invalid usage. clap also returns the output of `--help` and `--version` as errors.
     pub fn read() -> Result<Self, clap::Error> {
         let words = arguments::with_double_dashes(std::env::args_os());
-        // An agent that starts needs none of the commands, whose definitions would leave a hole in its memory for good.
+        // Parse the agent's flags without building the subcommands, which would permanently fragment the agent's heap.
         let is_agent = words.get(1).is_none_or(|first| first.as_encoded_bytes().starts_with(b"-"));
         if is_agent
             && let Ok(matches) =
@@ -150,10 +185,10 @@ impl Cli {
 }
 
 impl Command {
-    /// Runs the command. `interrupt` completes once the user wants one to end that would run on.
+    /// Runs the subcommand. `interrupt` completes when the user asks a long-running command to stop.
     ///
     /// # Errors
-    /// If the agent cannot be asked or the answer cannot be written.
+    /// Fails if the agent cannot be queried or the output cannot be written.
     pub async fn run(
         self,
         output: &mut Output<'_>,

@@ -1,4 +1,4 @@
-//! The shapes of `/v1/config` and below: the configuration in use, and its changes.
+//! Defines the request and response bodies for reading and changing the configuration under `/v1/config`.
 
 use std::collections::BTreeMap;
 
@@ -7,58 +7,59 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::TagKey;
 
-/// `GET /v1/config`.
+/// The response to `GET /v1/config`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Configuration {
-    /// Number of times that the file was read.
+    /// The number of times the configuration has been loaded.
     pub index: u64,
-    /// One a flag, in the order of `--help`.
+    /// One entry per flag, in the order of `--help`.
     pub settings: Vec<Setting>,
 }
 
 /// The value of one flag.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Setting {
-    /// The flag, without dashes.
+    /// The flag name, without leading dashes.
     pub flag: String,
-    /// The value in use, as texts that would set it; none if it is unset. Secrets are masked.
+    /// The current value, written as flag arguments; empty if the flag is unset. Secrets are masked.
     pub values: Vec<String>,
-    /// The source of the value: `the command line`, a variable, a file, `said to the running agent`, or `default`.
+    /// The source of the value: `the command line`, an environment variable, a file, `said to the running agent` (set
+    /// at run time), or `default`.
     pub origin: String,
-    /// The value that it has after a restart, where that is another one; else null.
+    /// The value that will apply after a restart; null if no change is pending.
     pub after_restart: Option<Vec<String>>,
 }
 
-/// The answer to `POST /v1/config/reload` and `POST /v1/config/set`.
+/// The response to `POST /v1/config/reload` and `POST /v1/config/set`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Changed {
-    /// One a flag whose value is another one than before.
+    /// One entry for each flag whose value changed.
     pub changes: Vec<Change>,
 }
 
-/// One flag whose value is another one than before.
+/// A change to the value of one flag.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Change {
-    /// The flag, without dashes.
+    /// The flag name, without leading dashes.
     pub flag: String,
-    /// The value so far.
+    /// The previous value.
     pub was: Vec<String>,
-    /// The new one.
+    /// The new value.
     pub now: Vec<String>,
-    /// True if the agent has to be started anew for it.
+    /// True if the change takes effect only after the agent restarts.
     pub needs_restart: bool,
-    /// The change in words.
+    /// A human-readable description of the change.
     pub text: String,
 }
 
-/// `POST /v1/config/set`: what is left out stays as it is.
+/// The request body of `POST /v1/config/set`. Omitted settings are left unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetRequest {
-    /// Tags to set; null takes one away.
+    /// The tags to set. A null value removes the tag.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<TagKey, Option<String>>,
-    /// Level of the log, as `--log-level` takes it; `configured` for the one that is configured.
+    /// The log level, in the syntax of `--log-level`, or `configured` to restore the configured level.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_level: Option<String>,
 }

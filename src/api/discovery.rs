@@ -1,4 +1,4 @@
-//! The shape of `GET /v1/discovery`: what each provider has found.
+//! Defines the response to `GET /v1/discovery`, which lists what each seed provider has found.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -7,34 +7,36 @@ use serde::{Deserialize, Serialize};
 
 use super::time::Time;
 
-/// `GET /v1/discovery`.
+/// The response to `GET /v1/discovery`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Discovery {
-    /// Grows with every change.
+    /// The change index for long polling. It increases whenever a provider's state changes.
     pub index: u64,
-    /// One a `--retry-join`, in the order given.
+    /// One entry per `--retry-join` flag, in the order given.
     pub providers: Vec<Provider>,
 }
 
-/// The last answer of one provider. `snapshot::ProviderReport` has the same fields as the agent keeps them: instants and
-/// durations, which only the snapshot's clock turns into times of day. A generic type for both would need a parameter
-/// for each of the three kinds of field and another name for `took_s`, and would be longer than the two.
+/// The latest result and polling state of one seed provider.
+///
+/// This mirrors the agent's internal `snapshot::ProviderReport`, which holds monotonic instants and durations instead
+/// of wall-clock times. A shared generic type would need three type parameters and another name for `took_s`, and would
+/// be longer than both.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Provider {
-    /// As in `provider=NAME`.
+    /// The provider name, as in `provider=NAME`.
     pub provider: String,
-    /// The whole spec, secrets masked.
+    /// The full provider spec, with secrets masked.
     pub spec: String,
-    /// The last good answer.
+    /// The addresses returned by the last successful poll.
     pub addrs: Vec<SocketAddr>,
-    /// The machines that have those addresses; left out by providers that know none.
+    /// The cloud instance behind each address; absent if the provider has no instance details.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub instances: BTreeMap<SocketAddr, Instance>,
-    /// The time of that answer.
+    /// The time of the last successful poll.
     pub answered: Option<Time>,
     /// Duration of the last poll in seconds.
     pub took_s: Option<f64>,
-    /// Problems beside the addresses found.
+    /// Non-fatal problems that the provider reported along with the addresses.
     pub warnings: Vec<String>,
     /// The error of the last poll, if it failed.
     pub error: Option<String>,
@@ -46,12 +48,12 @@ pub struct Provider {
     pub next: Option<Time>,
 }
 
-/// A machine of a cloud, as a provider tells of it.
+/// A cloud instance, as reported by a seed provider.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Instance {
-    /// The provider's own name for it.
+    /// The provider's id for the instance.
     pub id: String,
-    /// Its state in the provider's words.
+    /// The instance state, as the provider names it.
     pub state: String,
     /// The availability zone.
     pub zone: Option<String>,

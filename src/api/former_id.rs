@@ -1,4 +1,4 @@
-//! Former ids of migrated nodes in responses.
+//! Exposes and resolves the ids that nodes had before their state was migrated.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{Members, Myself};
 use crate::{membership::former_id, node::NodeId};
 
-/// `GET /v1/self`.
+/// The response to `GET /v1/self`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Myself")]
 pub(crate) struct SelfResponse {
@@ -17,7 +17,7 @@ pub(crate) struct SelfResponse {
     pub(crate) former_id: Option<NodeId>,
 }
 
-/// The id of the member that had `id` before its migration, or else `id` itself.
+/// Returns the current id of the member that had `id` before its migration, or else `id` itself.
 pub(crate) fn resolve(members: &Members, id: NodeId) -> NodeId {
     former_id::resolve_among(members.members.iter().map(|it| (it.id, &it.tags, it.status.is_active())), id)
 }

@@ -1,4 +1,4 @@
-//! The shapes of the bootstrap: `/v1/bootstrap` with everything below it, and `/v1/server`.
+//! Defines the request and response bodies of `/v1/bootstrap`, its sub-routes, and `/v1/server`.
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr};
 
@@ -11,73 +11,78 @@ use crate::{
     node::{Endpoints, NodeId, NodeName},
 };
 
-/// `GET /v1/bootstrap`: exactly one decision. `PUT /v1/server` and `PUT /v1/bootstrap/established` answer with it too.
+/// The bootstrap decision for the local server. Returned by `GET /v1/bootstrap`, `PUT /v1/server` and
+/// `PUT /v1/bootstrap/established`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Bootstrap {
-    /// Grows with every change.
+    /// The change index for long polling. It increases whenever the bootstrap state changes.
     pub index: u64,
-    /// The instruction to the server.
+    /// The decision: what the local server should do.
     pub decision: DecisionName,
-    /// The cluster that is known here; null before.
+    /// The id of the cluster known to this agent; null if it knows none yet.
     pub cluster_id: Option<ClusterId>,
-    /// True once a server has reported that the cluster's group exists.
+    /// True once a server has reported that the cluster has formed.
     pub established: bool,
-    /// The index of the newest list of voters; 0 until a server reports.
+    /// The version of the latest known voter list; 0 until a server reports one.
     pub config_index: u64,
-    /// The part of this server in the cluster; absent while it waits and in a conflict.
+    /// The local server's role in the cluster; absent if the decision is `wait` or `conflict`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub me: Option<Me>,
-    /// The founders by ordinal; absent while it waits and in a conflict, so that no server uses them by mistake.
+    /// The founders (initial members), sorted by ordinal. Absent if the decision is `wait` or `conflict`, so that no
+    /// server uses them by mistake.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founders: Option<Vec<Founder>>,
-    /// The voters; absent like the founders.
+    /// The current voters; absent if the decision is `wait` or `conflict`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters: Option<Vec<Voter>>,
-    /// True if the server is to come up as the only member, by an operator's word; absent else.
+    /// True if an operator has directed the server to recover as the cluster's only member; otherwise absent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recover: bool,
-    /// All members on the leader's list, this server and those without a vote included, as they are listed; absent unless this server
-    /// joins and was admitted.
+    /// The leader's full member list, including this server and any learners. Present only if the decision is `join`
+    /// and this server has been admitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<Vec<Voter>>,
-    /// False if this server was admitted without a vote; absent unless it joins and was admitted.
+    /// False if this server was admitted as a learner. Present only if the decision is `join` and this server has been
+    /// admitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voting: Option<bool>,
-    /// The proof that servers agreed on the founders, for `chronik-agent bootstrap verify`; absent if no agents did.
+    /// The signed proof that the agents agreed on the founders, for `chronik-agent bootstrap verify`; absent if the
+    /// cluster was not formed by such an agreement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<serde_json::Value>")]
     pub certificate: Option<Certificate>,
-    /// The clusters that claim one name, this server's first; in a conflict only.
+    /// The ids of the clusters that claim the same name, this server's first. Present only if the decision is
+    /// `conflict`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clusters: Option<Vec<ClusterId>>,
-    /// The words of operators.
+    /// The operator directives known to this agent.
     #[serde(flatten)]
     pub words: Words,
-    /// The reasons to wait, or the contradictions of a conflict.
+    /// The reasons for a `wait` or `conflict` decision. With any other decision, problems that need attention.
     pub reasons: Vec<Reason>,
 }
 
 impl Bootstrap {
-    /// The reasons as one sentence.
+    /// Returns the messages of all reasons, joined by semicolons.
     pub fn why(&self) -> String {
         let messages: Vec<&str> = self.reasons.iter().map(|reason| reason.message.as_str()).collect();
         messages.join("; ")
     }
 }
 
-/// The instruction to the server.
+/// The bootstrap decision: what the local server should do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DecisionName {
-    /// Do nothing yet.
+    /// Do not start the server yet.
     Wait,
-    /// Initialise with exactly the founders.
+    /// Initialise a new cluster with exactly the listed founders.
     Bootstrap,
-    /// Start with its data, never initialise.
+    /// Start the server with its existing data, and do not initialise a cluster.
     Resume,
-    /// Ask the voters to be added.
+    /// Join the existing cluster by asking its voters to add this server.
     Join,
-    /// Do nothing: an operator has to say which cluster is meant.
+    /// Do not start the server: an operator must choose which cluster to keep.
     Conflict,
 }
 
@@ -85,7 +90,7 @@ impl DecisionName {
     /// All decisions.
     pub const ALL: [Self; 5] = [Self::Wait, Self::Bootstrap, Self::Resume, Self::Join, Self::Conflict];
 
-    /// The name in answers and metrics.
+    /// Returns the name used in responses and metrics.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Wait => "wait",
@@ -103,220 +108,223 @@ impl fmt::Display for DecisionName {
     }
 }
 
-/// A reason: the code is for programs, the message says what to do.
+/// A reason for a decision, with a machine-readable code and a message that says what to do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Reason {
-    /// The code: one word, which never changes.
+    /// A stable, machine-readable identifier of the reason.
     pub code: String,
-    /// The message: a sentence.
+    /// A human-readable explanation.
     pub message: String,
 }
 
-/// The part of this server in the cluster.
+/// The local server's role in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Me {
-    /// True if it is a founder.
+    /// True if the server is one of the cluster's initial members.
     pub founder: bool,
-    /// True if it votes.
+    /// True if the server is a voter.
     pub voter: bool,
-    /// Its number, the same on every node and never another server's: a founder's from 1 on, any other's by its admission where
-    /// the server has numbers; null without one.
+    /// The server's number, which is the same on every node and never reused. Founders are numbered from 1. Other
+    /// servers get a number on admission if the server software uses numbers; otherwise this is null.
     pub ordinal: Option<u16>,
 }
 
-/// A founder.
+/// A founder: one of the cluster's initial members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Founder {
-    /// Its number, from 1, the same on every node.
+    /// The founder's number, starting at 1. It is the same on every node.
     pub ordinal: u16,
-    /// Its agent's id.
+    /// The node id of the founder's agent.
     pub id: NodeId,
-    /// Its name, for people.
+    /// The founder's human-readable name.
     pub name: NodeName,
-    /// The address of its agent's gossip at the bootstrap.
+    /// The gossip address of the founder's agent at bootstrap time.
     pub addr: SocketAddr,
-    /// The addresses of its server at the bootstrap.
+    /// The addresses of the founder's server at bootstrap time.
     pub endpoints: Endpoints,
 }
 
-/// A voter, as far as it is known.
+/// A voter, with the details that this agent knows about it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Voter {
-    /// Its number, as in `me`.
+    /// The voter's number, as described for `me.ordinal`.
     pub ordinal: Option<u16>,
-    /// Its agent's id; null if the server named an endpoint that no known agent announces.
+    /// The node id of the voter's agent; null if the voter was reported by an endpoint that no known agent advertises.
     pub id: Option<NodeId>,
-    /// Its name, if it is known.
+    /// The voter's name, if known.
     pub name: Option<NodeName>,
-    /// The addresses of its server.
+    /// The addresses of the voter's server.
     pub endpoints: Endpoints,
 }
 
-/// The last report of the co-located server, in `GET /v1/self`.
+/// The local server's last report, as shown in `GET /v1/self`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Server {
-    /// Its id.
+    /// The server's id.
     pub server_id: String,
-    /// True if it holds data of a cluster.
+    /// True if the server has cluster data.
     pub has_state: bool,
-    /// The cluster of that data, if it named one.
+    /// The id of the cluster that the server's data belongs to, if the server reported one.
     pub cluster_id: Option<ClusterId>,
     /// True if the last heartbeat is at most 30 s old, false if repeated heartbeats have stopped, and otherwise null.
     pub up: Option<bool>,
 }
 
-/// The state of the server beside a member.
+/// The liveness of a member's server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ServerState {
-    /// It reports itself, or answers.
+    /// The server sends heartbeats or responds to polls.
     Up,
-    /// It no longer does, or never did though it is asked.
+    /// The server has stopped sending heartbeats, or does not respond to polls.
     Silent,
 }
 
 impl ServerState {
-    /// The state of a server that is up or not.
+    /// Returns `Up` if `up` is true, and `Silent` otherwise.
     pub fn of(up: bool) -> Self {
         if up { Self::Up } else { Self::Silent }
     }
 }
 
-/// The co-located server as its driver saw it last, in `GET /v1/self`.
+/// The local server's state when its driver last polled it, as shown in `GET /v1/self`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Driver {
     /// The value of `--server`.
     pub server: String,
-    /// The agent's user at it, which its configuration has to name; missing where it needs none.
+    /// The user as which the agent logs in, which the server's configuration must define; absent if none is needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// True if it gave a good answer when it was asked last.
+    /// True if the last poll of the server succeeded.
     pub answers: bool,
-    /// Its version; null before its first answer.
+    /// The server's version; null until it first responds.
     pub version: Option<String>,
-    /// The group that it is of, by its own name for it.
+    /// The server's own identifier for the cluster it belongs to.
     pub group: Option<String>,
-    /// The member that leads, as this server sees it; null if none does.
+    /// The current leader according to this server; null if there is none.
     pub leader: Option<Leader>,
-    /// Number of members that vote, by its own list.
+    /// The number of voters in the server's own member list.
     pub voters: usize,
-    /// Index that it has applied.
+    /// The last log index that the server has applied.
     pub applied_index: Option<u64>,
-    /// Troubles, each with its remedy.
+    /// Problems with the server, each with its fix.
     pub troubles: Vec<String>,
 }
 
-/// The member that leads.
+/// The leader of the server cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Leader {
-    /// The server's name for it.
+    /// The server's own identifier for the leader.
     pub member: String,
-    /// Its agent, if it is known.
+    /// The node id of the leader's agent, if known.
     pub id: Option<NodeId>,
-    /// The name of its agent, if it is known.
+    /// The name of the leader's agent, if known.
     pub name: Option<NodeName>,
 }
 
-/// `PUT /v1/server`.
+/// The request body of `PUT /v1/server`, with which the local server reports its identity and state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ServerRequest {
-    /// Its id, which it keeps beside its data.
+    /// The server's id, which it stores with its data.
     pub server_id: String,
-    /// True if it holds data of a cluster.
+    /// True if the server has cluster data.
     pub has_state: bool,
-    /// The cluster of that data, if it knows.
+    /// The id of the cluster that the data belongs to, if the server knows it.
     #[serde(default)]
     pub cluster_id: Option<String>,
-    /// The group of that data by the server's own name for it, which `--server` of its agent understands.
+    /// The server's own identifier for the cluster that the data belongs to. The agent's `--server` driver interprets
+    /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// True if it will not report again: its silence does not count as its end.
+    /// True if this is a one-off report, so that missing heartbeats do not mark the server as down.
     #[serde(default)]
     pub once: bool,
-    /// True if it is started now, by the decision in the answer: that is noted before the answer is given.
+    /// True if the server is about to start with the returned decision. The agent records the start before it responds.
     #[serde(default)]
     pub begun: bool,
-    /// Number of its last start that lies beside its data; it grows with each start. Data that shows an earlier one than is known
-    /// is from a backup. Null if nobody counts: then nothing follows.
+    /// The start counter stored with the server's data, which increases with every start. A lower value than the agent
+    /// has recorded means that the data was restored from a backup. Null disables this check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub starts: Option<u64>,
-    /// True if nothing was written into its data directory since that start, which has failed: a blank server has lost nothing by it.
+    /// True if the last start failed without writing to the data directory, so an empty directory does not indicate
+    /// data loss.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unwritten: bool,
 }
 
-/// `PUT /v1/bootstrap/established`.
+/// The request body of `PUT /v1/bootstrap/established`, which reports that the cluster has formed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EstablishedRequest {
-    /// The cluster whose group exists.
+    /// The id of the cluster that has formed.
     pub cluster_id: String,
-    /// The index of the list of voters, as the server counts; the highest wins. Without one the list counts as newer than all that
-    /// have none.
+    /// The server's version number for the voter list; the highest wins. If omitted, the list supersedes all earlier
+    /// lists that had no version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config_index: Option<u64>,
-    /// The voters, each once; an empty list leaves those that are known.
+    /// The voters, without duplicates. An empty list keeps the known voters.
     #[serde(default)]
     pub voters: Vec<VoterRequest>,
-    /// Brings the cluster under this agent, though no server with data has attested itself.
+    /// True to adopt the cluster even though no server with data has reported to this agent.
     #[serde(default)]
     pub adopt: bool,
 }
 
-/// A voter, named by exactly one of these fields; `ordinal` beside another is the number that it has.
+/// A reference to a voter by exactly one of `id`, `ordinal` and `endpoint`. Combined with `id` or `endpoint`, `ordinal`
+/// gives that voter's number instead.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VoterRequest {
-    /// Its agent's id.
+    /// The node id of the voter's agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// Its number.
+    /// The voter's number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ordinal: Option<u16>,
-    /// One of its endpoints: a name and an address.
+    /// One of the voter's endpoints, as a single name and address pair.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<BTreeMap<String, String>>,
 }
 
-/// `POST /v1/bootstrap/override`.
+/// The request body of `POST /v1/bootstrap/override`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OverrideRequest {
-    /// The ids of the founders.
+    /// The node ids of the new cluster's founders.
     pub founders: Vec<String>,
-    /// Consent to found beside an established cluster, or where a server has begun.
+    /// True to bootstrap even if a cluster is already established or a server has already been started.
     #[serde(default)]
     pub i_will_lose_data: bool,
 }
 
-/// The answer to `POST /v1/bootstrap/override`.
+/// The response to `POST /v1/bootstrap/override`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OverrideAnswer {
-    /// The new cluster.
+    /// The id of the new cluster.
     pub cluster_id: ClusterId,
-    /// True if each founder has accepted it, so that it takes effect.
+    /// True if every founder has accepted the override, so that it is in effect.
     pub complete: bool,
-    /// The founders that have not, yet.
+    /// The founders that have not yet accepted the override.
     pub missing: Vec<MissingFounder>,
 }
 
-/// `POST /v1/bootstrap/reset`.
+/// The request body of `POST /v1/bootstrap/reset`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ResetRequest {
-    /// Consent to forget an established cluster.
+    /// True to reset the agent even if its cluster is established.
     #[serde(default)]
     pub i_will_lose_data: bool,
-    /// The cluster that is over; without it, this agent starts over.
+    /// The cluster to retire. If omitted, this agent discards its bootstrap state and becomes a new node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
 }
 
-/// The answer to `POST /v1/bootstrap/reset`.
+/// The response to `POST /v1/bootstrap/reset`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ResetAnswer {
-    /// The id under which the agent starts over; null if it goes on.
+    /// The agent's new node id; null if it keeps its current id.
     pub new_id: Option<NodeId>,
 }
 
@@ -332,28 +340,28 @@ pub(crate) struct ResetResponse {
     pub(crate) answer: ResetAnswer,
 }
 
-/// The extent of a reset.
+/// The scope of a reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Forgotten {
-    /// One cluster; the agent keeps its id and any other cluster.
+    /// One cluster was retired. The agent keeps its id and any other cluster.
     Rival,
-    /// Everything; the agent starts over as a new node.
+    /// All bootstrap state was discarded. The agent continues as a new node.
     Everything,
 }
 
-/// `POST /v1/bootstrap/resolve`.
+/// The request body of `POST /v1/bootstrap/resolve`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ResolveRequest {
-    /// The cluster that is meant; the others of this name are given up.
+    /// The id of the cluster to keep. All other clusters with the same name are retired.
     pub keep: String,
 }
 
-/// `POST /v1/bootstrap/vouch`.
+/// The request body of `POST /v1/bootstrap/vouch`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VouchRequest {
-    /// The id, or the address, of an agent that is gone for good.
+    /// The id or address of an agent that is permanently gone.
     pub gone: String,
 }

@@ -1,5 +1,5 @@
-//! The shapes of encryption: how this agent encrypts gossip, and the keyrings of all members. Keys are shown by their ids
-//! only.
+//! Defines the request and response bodies for gossip encryption status and key management. Responses identify keys by
+//! id and never contain key material.
 
 use std::{fmt, net::SocketAddr};
 
@@ -9,36 +9,36 @@ use serde::{Deserialize, Serialize};
 use super::time::Time;
 use crate::node::{NodeId, NodeName};
 
-/// The encryption of gossip; keys by their ids only.
+/// The gossip encryption status. Keys are identified by id only.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Encryption {
     /// True if gossip is encrypted.
     pub enabled: bool,
-    /// The key that seals what is sent; null without keys.
+    /// The id of the primary key, which encrypts outgoing gossip; null if there are no keys.
     pub sends: Option<String>,
-    /// The keys that are understood, the sending key first.
+    /// The ids of all keys accepted for decryption, primary key first.
     pub keys: Vec<String>,
-    /// The reason why the last change of the keys, or the last reading of their file, failed; null if it did not.
+    /// The error from the last keyring change or key file reload; null if it succeeded.
     pub trouble: Option<String>,
-    /// The last packet that no key opened; null if there was none.
+    /// The last packet that could not be decrypted; null if there was none.
     pub last_undecryptable: Option<Undecryptable>,
 }
 
-/// A packet that no key opened.
+/// A packet that could not be decrypted with any installed key.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Undecryptable {
-    /// The address it came from.
+    /// The packet's source address.
     pub from: SocketAddr,
-    /// The reason why it did not open.
+    /// The reason why decryption failed.
     pub error: String,
-    /// The time of its arrival.
+    /// The time at which the packet arrived.
     pub at: Time,
 }
 
-/// The answer to `GET /v1/keys` and `POST /v1/keys/…`.
+/// The response to `GET /v1/keys` and `POST /v1/keys/…`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KeysAnswer {
-    /// True if all members answered and made the change.
+    /// True if all members responded and applied the requested change, if any.
     pub done: bool,
     /// The keyring of each member, this agent last.
     pub members: Vec<MemberKeyring>,
@@ -49,19 +49,19 @@ pub struct KeysAnswer {
 pub struct MemberKeyring {
     /// The member's id.
     pub id: NodeId,
-    /// Its name; null if it is not known yet.
+    /// The member's name; null if it is not known yet.
     pub name: Option<NodeName>,
-    /// The address of its gossip.
+    /// The member's gossip address.
     pub addr: SocketAddr,
-    /// The key that seals what it sends; null if it did not answer.
+    /// The id of the member's primary key, which encrypts its outgoing gossip; null if it did not respond.
     pub sends: Option<String>,
-    /// The keys that it understands, the sending key first.
+    /// The ids of all keys that the member accepts for decryption, primary key first.
     pub keys: Vec<String>,
-    /// The reason why it did not answer or did not make the change; null if all is well.
+    /// The reason why the member did not respond or did not apply the change; null on success.
     pub error: Option<String>,
 }
 
-/// `POST /v1/keys/install`.
+/// The request body of `POST /v1/keys/install`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct InstallRequest {
@@ -75,7 +75,7 @@ impl fmt::Debug for InstallRequest {
     }
 }
 
-/// `POST /v1/keys/use` and `POST /v1/keys/remove`.
+/// The request body of `POST /v1/keys/use` and `POST /v1/keys/remove`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct KeyIdRequest {

@@ -1,4 +1,4 @@
-//! The shape of `GET /v1/notices`: events as operators and scripts are told of them.
+//! Defines the response to `GET /v1/notices`, which lists recent events for operators and scripts.
 
 use std::{net::SocketAddr, time::Instant};
 
@@ -8,66 +8,66 @@ use serde::{Deserialize, Serialize};
 use super::Time;
 use crate::{choice::Choice as _, membership::MemberStatus, node::NodeId, notice, snapshot::About};
 
-/// `GET /v1/notices`.
+/// The response to `GET /v1/notices`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Notices {
-    /// Number of the last event.
+    /// The sequence number of the latest event.
     pub index: u64,
     /// The latest events, oldest first.
     pub notices: Vec<Notice>,
 }
 
-/// One event.
+/// An event reported to operators, such as a member failure or the loss of quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Notice {
-    /// Its number in this start of the agent, from 1.
+    /// The event's sequence number. Numbering restarts at 1 when the agent restarts.
     pub number: u64,
-    /// Its kind, such as `quorum-lost`.
+    /// The event type, such as `quorum-lost`.
     pub event: String,
-    /// `error` and `warn` ask for an action.
+    /// The severity. Events with `error` or `warn` need action.
     pub level: String,
-    /// The time at which it was told.
+    /// The time at which the event was reported.
     pub at: Time,
-    /// The time from which on it is so.
+    /// The time at which the reported condition began.
     pub since: Time,
-    /// Members and other nodes that it is about.
+    /// The members and other nodes that the event concerns.
     pub members: Vec<Subject>,
-    /// Number of voters, if it is about them.
+    /// The number of voters, if the event concerns the quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub voters: Option<usize>,
     /// Number of voters that are alive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub voters_alive: Option<usize>,
-    /// Number of voters that must be alive.
+    /// The number of voters that must be alive for a quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub required: Option<usize>,
-    /// The case in a sentence.
+    /// A one-sentence description of the event.
     pub text: String,
-    /// The remedy; absent if there is nothing to do.
+    /// The suggested fix; absent if no action is needed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
 }
 
-/// Somebody whom an event is about.
+/// A node that an event concerns.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Subject {
-    /// Its id, if it is known.
+    /// The node's id, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<NodeId>,
-    /// Its name for people.
+    /// The node's human-readable name.
     pub name: String,
-    /// The address of its gossip, if it is a member.
+    /// The node's gossip address, if it is a member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub addr: Option<SocketAddr>,
-    /// Its state of life, if it is a member.
+    /// The node's liveness status, if it is a member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<MemberStatus>,
 }
 
 impl Notice {
-    /// This event of the agent `about`.
+    /// Converts an internal event to its API form, using the agent's start time in `about` to compute timestamps.
     pub fn of(notice: &notice::Notice, about: &About) -> Self {
-        // Only a wall clock set to before year -9999 or after 9999 has no such time; the epoch shows that well enough.
+        // The conversion fails only for a clock outside the years -9999 to 9999; fall back to the Unix epoch.
         let time = |at: Instant| Time(about.started.wall_at(at).try_into().unwrap_or_default());
         let members = notice.subjects.iter().map(|subject| Subject {
             id: subject.id,

@@ -1,44 +1,46 @@
-//! The shape of `GET /v1/reachability`: who reaches whom, and how.
+//! Defines the response to `GET /v1/reachability`, which describes the connectivity between agents.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::node::{NodeId, NodeName};
 
-/// `GET /v1/reachability`.
+/// The response to `GET /v1/reachability`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Reachability {
-    /// One an agent that is alive, beginning with the one that answers.
+    /// One entry per live agent, starting with the responding agent.
     pub from: Vec<Origin>,
-    /// Number of agents that are alive and were not asked, since only so many are: observers first.
+    /// The number of live agents that were not queried because of the size limit. Observers are omitted first.
     pub left_out: usize,
 }
 
-/// The ways from one agent.
+/// The connectivity from one agent to the others.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Origin {
-    /// Its id.
+    /// The agent's node id.
     pub id: NodeId,
-    /// Its name for people.
+    /// The agent's human-readable name.
     pub name: NodeName,
-    /// True if it has answered: then streams (TCP) go both ways between it and the agent that answers.
+    /// True if the agent replied to the query, which shows that TCP works both ways between it and the responding
+    /// agent.
     pub answers: bool,
-    /// Its ways to the others.
+    /// The agent's connectivity to each other agent.
     pub to: Vec<Target>,
 }
 
-/// The way from one agent to another.
+/// The connectivity from one agent to a target agent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Target {
-    /// The id of the other.
+    /// The target's node id.
     pub id: NodeId,
-    /// Its name for people.
+    /// The target's human-readable name.
     pub name: NodeName,
-    /// The transport by which the last probe reached it; null if none did.
+    /// The transport over which the last probe reached the target; null if no probe has.
     pub by: Option<Transport>,
-    /// Smoothed round trip of datagrams in seconds; null until one was answered.
+    /// The smoothed UDP round-trip time, in seconds; null until a probe has been answered.
     pub rtt_s: Option<f64>,
-    /// The largest datagram that goes there in one piece, as the system of the agent that answers knows the path; null for others.
+    /// The largest UDP payload that reaches the target unfragmented, based on the kernel's path MTU. Set only for paths
+    /// from the responding agent.
     pub datagram_bytes: Option<u32>,
 }
 
@@ -46,10 +48,10 @@ pub struct Target {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Transport {
-    /// Datagrams, as it should be.
+    /// Directly over UDP, which is the normal case.
     Udp,
-    /// Streams alone: datagrams are lost.
+    /// Only over TCP, because UDP datagrams are lost.
     Tcp,
-    /// Neither: other members pass it on.
+    /// Only indirectly, through other members.
     Others,
 }

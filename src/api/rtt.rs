@@ -1,40 +1,41 @@
-//! The shape of `GET /v1/rtt`: the round trip between two members.
+//! Defines the response to `GET /v1/rtt`, which gives the round-trip time between two members.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::node::{NodeId, NodeName};
 
-/// `GET /v1/rtt`.
+/// The response to `GET /v1/rtt`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Rtt {
-    /// The one member.
+    /// The source member.
     pub from: RttEnd,
-    /// The other.
+    /// The destination member.
     pub to: RttEnd,
-    /// Duration of a round trip between them in seconds; null if it is not known yet.
+    /// The round-trip time between the two members, in seconds; null if it is not known yet.
     pub rtt_s: Option<f64>,
-    /// The origin of that figure; null if there is none.
+    /// The method by which `rtt_s` was obtained; null if `rtt_s` is null.
     pub basis: Option<RttBasis>,
-    /// Error of an estimate by the members' own account: a share of the round trip; null if it was measured.
+    /// The error of an estimate as a fraction of the round-trip time, as reported by the members; null if the time was
+    /// measured.
     pub relative_error: Option<f64>,
 }
 
-/// One end of a round trip.
+/// One of the two members in a round-trip time query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RttEnd {
-    /// Its id.
+    /// The member's node id.
     pub id: NodeId,
-    /// Its name for people.
+    /// The member's human-readable name.
     pub name: NodeName,
 }
 
-/// The origin of a round trip.
+/// The method by which a round-trip time was obtained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RttBasis {
-    /// Measured by the probes of the agent that answers, which is one end.
+    /// Measured by the probes of the responding agent, which is one of the two members.
     Measured,
-    /// Computed from the coordinates of both.
+    /// Estimated from the network coordinates of both members.
     Estimated,
 }

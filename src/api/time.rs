@@ -1,9 +1,9 @@
-//! Times of day in answers.
+//! Defines the timestamp format used in API responses.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A time of day; RFC 3339, UTC, with milliseconds.
+/// An RFC 3339 timestamp in UTC, with millisecond precision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String", into = "String")]
 pub struct Time(#[schemars(with = "String")] pub jiff::Timestamp);

@@ -1,4 +1,4 @@
-//! The shapes of `/v1/voters`: the members of the servers' own group, and operators' wishes about them.
+//! Defines the request and response bodies of `/v1/voters`, which lists and changes the server cluster's membership.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 use super::founding::Leader;
 use crate::{node::NodeId, servers::LocalServerState};
 
-/// `GET /v1/voters`.
+/// The response to `GET /v1/voters`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Voters")]
 #[non_exhaustive]
 pub struct VotersResponse {
-    /// The members.
+    /// The server cluster's member list.
     #[serde(flatten)]
     pub voters: Voters,
     /// The state of the local server. Older agents omit it.
@@ -25,7 +25,7 @@ pub struct VotersResponse {
     /// Members that could not be checked, keyed by `member`, each with the error. Their `up` is false, but they are not down.
     #[serde(default)]
     pub unknown: BTreeMap<String, String>,
-    /// Describes a replica that is missing or behind; null if replication is complete.
+    /// A description of a replica that is missing or behind; null if replication is complete.
     #[serde(default)]
     pub replication_pending: Option<String>,
 }
@@ -33,98 +33,99 @@ pub struct VotersResponse {
 /// The member list in `GET /v1/voters`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Voters {
-    /// Grows with every change.
+    /// The change index for long polling. It increases whenever the local server's observed state changes.
     pub index: u64,
-    /// The server that says so, as `--server` has it.
+    /// The local server from which the list was read, as given in `--server`.
     pub server: String,
-    /// True if it gave a good answer when it was asked last.
+    /// True if the last poll of the local server succeeded.
     pub answers: bool,
-    /// The member that leads, as this server sees it; null if none does.
+    /// The current leader according to the local server; null if there is none.
     pub leader: Option<Leader>,
-    /// The members by its own list; empty where the agents do not change that.
+    /// The server's own member list; empty if the agents do not manage membership for this kind of server.
     pub members: Vec<Member>,
-    /// The agents that wait to be admitted or for a vote; known beside the leader alone.
+    /// The agents whose servers are waiting to be admitted or promoted. Only the leader's agent knows them.
     pub waits: Vec<Wait>,
 }
 
-/// A member by the server's own list.
+/// An entry in the server's own member list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "VotersMember")]
 pub struct Member {
-    /// The server's name for it.
+    /// The server's own identifier for the member.
     pub member: String,
-    /// Its name for people.
+    /// The member's human-readable name.
     pub name: String,
-    /// Its agent, if it is known.
+    /// The node id of the member's agent, if known.
     pub id: Option<NodeId>,
-    /// Its address for other members.
+    /// The address at which other members reach this member.
     pub address: Option<String>,
-    /// True if it votes.
+    /// True for a voter, false for a learner.
     pub votes: bool,
-    /// True if it is seen from here.
+    /// True if the member is seen to be up from this node.
     pub up: bool,
 }
 
-/// An agent that waits.
+/// An agent whose server is waiting to be admitted or promoted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Wait {
-    /// Its id.
+    /// The agent's node id.
     pub id: NodeId,
-    /// Its name.
+    /// The agent's name.
     pub name: String,
-    /// The name of the reason.
+    /// A machine-readable code for the reason why the server is waiting.
     pub code: String,
-    /// The reason with its remedy.
+    /// The reason why the server is waiting, and how to fix it.
     pub message: String,
 }
 
-/// `POST /v1/voters/add`, `/remove` and `/replace`.
+/// The request body of `POST /v1/voters/add`, `/remove` and `/replace`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WishRequest {
-    /// The agent or member, by id or name.
+    /// The agent or member to add, remove or replace, by id or name.
     pub node: String,
-    /// The ticket of the plan whose first step is to be made; without one the plan is given and nothing is done.
+    /// The ticket from a previously returned plan, to execute that plan's first step. If omitted, the request only
+    /// returns a plan and changes nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ticket: Option<u64>,
 }
 
-/// `POST /v1/voters/recover`.
+/// The request body of `POST /v1/voters/recover`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RecoverRequest {
-    /// The agent whose server is kept, by id or name: it must be the one that is asked.
+    /// The id or name of the agent whose server is kept. It must be the agent that receives the request.
     pub keep: String,
-    /// Consent to lose what that server has not heard of.
+    /// True to accept the loss of all writes that were not replicated to the kept server.
     #[serde(default)]
     pub i_will_lose_data: bool,
 }
 
-/// The answer to a wish that is not refused.
+/// The response to a membership change request that was not refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WishAnswer {
-    /// The kind of answer.
+    /// The status of the requested change.
     pub verdict: VerdictName,
-    /// A sentence: the plan, the step that was made, or the reason to wait.
+    /// A description of the plan, the step that was executed, or the reason for waiting.
     pub text: String,
-    /// The ticket of a plan; it serves once, for two minutes.
+    /// The ticket with which to execute the plan. It is valid for one use within two minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ticket: Option<u64>,
-    /// The agent whose server is to be added next, where another was removed for it.
+    /// The agent whose server should be added next, if a voter is removed to make room for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub newcomer: Option<String>,
 }
 
-/// The kind of answer to a wish.
+/// The status of a membership change request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum VerdictName {
-    /// It is as it was asked for.
+    /// The membership is already in the requested state.
     Done,
-    /// This is what will be done.
+    /// The response describes the planned change; nothing was executed.
     Plan,
-    /// The first step of the plan was made.
+    /// The first step of the plan was executed.
     Made,
-    /// A step that was made before has yet to take effect.
+    /// An earlier step has not taken effect yet.
     Waits,
 }

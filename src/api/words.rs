@@ -1,4 +1,4 @@
-//! The words of operators, in `GET /v1/bootstrap`: each word with the person, the agent and the time.
+//! Defines how operator directives appear in `GET /v1/bootstrap`, each with who issued it, on which agent and when.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,83 +9,85 @@ use crate::{
     node::{NodeId, NodeName, PersonName},
 };
 
-/// The words of operators; each list is absent if there are none.
+/// The operator directives known to an agent. Empty lists are omitted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Words {
-    /// The foundings that operators have said, complete or not; absent if there are none.
+    /// The bootstrap overrides that operators have issued, complete or not; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overrides: Vec<Offer>,
-    /// The agents that operators have called gone for good and that have not answered since; absent if there are none.
+    /// The agents that operators have declared permanently gone and that have not responded since; absent if there are
+    /// none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vouched: Vec<Vouched>,
-    /// The words of operators on clusters of this name; absent if there are none.
+    /// The directives that keep or retire clusters with this name; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub resolved: Vec<Resolved>,
 }
 
-/// An operator's founding. It takes effect once each of its founders has accepted it.
+/// A bootstrap override issued by an operator. It takes effect once all of its founders have accepted it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Offer {
-    /// Its cluster.
+    /// The id of the cluster that the override creates.
     pub cluster_id: ClusterId,
-    /// The origin of the word.
+    /// The operator, node and time of the directive.
     #[serde(flatten)]
     pub said: Said,
-    /// The ids of its founders.
+    /// The node ids of the new cluster's founders.
     pub founders: Vec<NodeId>,
-    /// The clusters that it ends.
+    /// The clusters that the override retires.
     pub ends: Vec<ClusterId>,
-    /// True if it takes effect.
+    /// True if every founder has accepted the override, so that it is in effect.
     pub complete: bool,
-    /// The founders that have not accepted it.
+    /// The founders that have not accepted the override.
     pub missing: Vec<MissingFounder>,
 }
 
-/// A founder that has not accepted an operator's founding.
+/// A founder that has not accepted a bootstrap override.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MissingFounder {
-    /// Its id.
+    /// The founder's node id.
     pub id: NodeId,
-    /// Its name.
+    /// The founder's name.
     pub name: NodeName,
-    /// Its reason, to follow its name; null if it has not answered.
+    /// The founder's reason for not accepting, phrased to follow its name; null if it has not responded.
     pub why: Option<String>,
-    /// True if an operator has yet to say the same at its own agent: without a group key anybody could have said it here.
+    /// True if an operator must repeat the override on this founder's own agent. Without a gossip encryption key, a
+    /// directive from another node cannot be trusted.
     pub unsaid: bool,
-    /// The clusters that it knows and that the founding does not end.
+    /// The clusters known to this founder that the override does not retire.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub knows: Vec<ClusterId>,
 }
 
-/// An agent that an operator has called gone for good: it counts no more, until it answers.
+/// An agent that an operator has declared permanently gone. Bootstrap ignores it unless it responds again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Vouched {
-    /// Its id, or its address.
+    /// The agent's id or address.
     pub gone: String,
-    /// The origin of the word.
+    /// The operator, node and time of the directive.
     #[serde(flatten)]
     pub said: Said,
 }
 
-/// An operator's word on clusters of this name.
+/// An operator directive that keeps or retires clusters with this name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Resolved {
-    /// The cluster that is meant; null if the word only ends one.
+    /// The cluster to keep; null if the directive only retires a cluster.
     pub keep: Option<ClusterId>,
-    /// The clusters that are over.
+    /// The retired clusters.
     pub given_up: Vec<ClusterId>,
-    /// The origin of the word.
+    /// The operator, node and time of the directive.
     #[serde(flatten)]
     pub said: Said,
 }
 
-/// The origin of an operator's word.
+/// The origin of an operator directive: who issued it, on which node and when.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Said {
-    /// The node at which it was said.
+    /// The node on which the directive was issued.
     pub said_at: NodeId,
-    /// The operator's name, as the request gave it in its header `From`; null if it gave none.
+    /// The operator's name, from the request's `From` header; null if there was none.
     pub by: Option<PersonName>,
-    /// The time by that node's clock.
+    /// The time at which the directive was issued, by the issuing node's clock.
     pub at: Time,
 }

@@ -1,4 +1,4 @@
-//! `join`, `leave` and `health`.
+//! Implements the `join`, `leave` and `health` commands.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::{
 pub struct JoinArgs {
     #[command(flatten)]
     at: At,
-    /// Addresses of other agents, ADDR or ADDR:PORT
+    /// Gossip addresses of other agents, as ADDR or ADDR:PORT
     #[arg(required = true, value_name = "ADDR")]
     addrs: Vec<String>,
 }
@@ -45,11 +45,13 @@ pub(super) async fn join(args: JoinArgs, output: &mut Output<'_>) -> Result<Outc
 pub struct LeaveArgs {
     #[command(flatten)]
     at: At,
-    /// Have the server taken off the members first, and stop only once it is: for a host that does not come back, and never for
-    /// a roll-out
+    /// Remove the local server from the server cluster before stopping
+    ///
+    /// The agent stops only once the server has been removed. Use this to decommission a host, never for a rolling
+    /// restart.
     #[arg(long)]
     for_good: bool,
-    /// With --for-good, how long to wait for that
+    /// How long --for-good waits for the server to be removed
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "10m", requires = "for_good")]
     timeout: Duration,
 }
@@ -88,10 +90,10 @@ pub struct HealthArgs {
     what: Option<Healthy>,
 }
 
-/// A condition of health.
+/// The additional server check that `health --for` performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Healthy {
-    /// The local server votes in the expected cluster and has a leader.
+    /// The local server is a voter in the expected cluster and has a leader.
     Vote,
     /// In addition, all replicas have caught up, so the next host may be stopped.
     Replicated,
@@ -127,7 +129,7 @@ async fn votes(client: &Client, what: Healthy, output: &mut Output<'_>) -> Resul
     Ok(Outcome::Failed)
 }
 
-/// The reason why the local server is not a healthy member, if there is one.
+/// Returns the reason why the local server is not a healthy member, if there is one.
 fn server_problem(response: api::voters::VotersResponse, what: Healthy) -> Option<String> {
     let voters = &response.voters;
     if !voters.answers || response.state == Some(LocalServerState::WrongCluster) {
@@ -138,7 +140,7 @@ fn server_problem(response: api::voters::VotersResponse, what: Healthy) -> Optio
             cause
         });
     }
-    // Hooks need not report a leader.
+    // A server managed through hooks is not required to report a leader.
     if voters.leader.is_none() && !matches!(voters.server.parse(), Ok(ServerFlag::Hooks(_))) {
         return Some("the server has no leader: check that it can reach a majority of the voters".to_owned());
     }

@@ -1,4 +1,5 @@
-//! `bootstrap adopt`: a cluster that is older than its agents, or an operator's word on the voters of one that they know.
+//! Implements `bootstrap adopt`, which registers a cluster that predates its agents, or replaces the voter list of a
+//! known cluster.
 
 use std::collections::BTreeSet;
 
@@ -26,10 +27,10 @@ use crate::{
 pub(super) struct AdoptArgs {
     #[command(flatten)]
     at: At,
-    /// The id of an agent beside a server of the cluster, as `members` lists it; repeatable [default: all that are alive]
+    /// Node id of an agent whose server is a voter, as listed by `members`; repeatable [default: all live servers]
     #[arg(long, value_name = "ID")]
     voter: Vec<NodeId>,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
 }
@@ -82,8 +83,8 @@ pub(super) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
     Ok(Outcome::Done)
 }
 
-/// The id of the cluster: by the servers' own name for their group where a driver knows it, so that whoever adopts it means the
-/// same; else by the agents that are named.
+/// Derives the id of the adopted cluster. Uses the server's own cluster identifier if a driver knows it, so that every
+/// node derives the same id. Otherwise uses the ids of the given voters.
 async fn cluster_id(
     client: &Client,
     name: &ClusterName,

@@ -1,25 +1,25 @@
-//! Times of day as ages, which people can read without a clock.
+//! Formats timestamps as human-readable ages, such as `3m 20s ago`.
 
 use std::time::{Duration, SystemTime};
 
 use crate::api::Time;
 
-/// Time since this one, as `12s`, `3m 20s` or `5days 2h`: the two largest units.
+/// Formats the time elapsed since `time` in its two largest units, such as `12s`, `3m 20s` or `5days 2h`.
 pub(super) fn age(time: Time) -> String {
     short(since(time))
 }
 
-/// Time since this one, or until then.
+/// Returns the absolute difference between `time` and now.
 pub(super) fn since(time: Time) -> Duration {
     now().0.duration_since(time.0).unsigned_abs()
 }
 
-/// Age of this time as `12s ago`, or `in 12s` for one to come.
+/// Formats `time` as `12s ago`, or as `in 12s` if it is in the future.
 pub(super) fn ago(time: Time) -> String {
     if time > now() { format!("in {}", age(time)) } else { format!("{} ago", age(time)) }
 }
 
-/// A duration by its two largest units.
+/// Formats a duration in its two largest units.
 fn short(duration: Duration) -> String {
     let text = humantime::format_duration(Duration::from_secs(duration.as_secs())).to_string();
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")
@@ -27,7 +27,7 @@ fn short(duration: Duration) -> String {
 
 #[expect(clippy::disallowed_methods, reason = "a command at the edge: times are shown as of now")]
 fn now() -> Time {
-    // Only a clock set to before year -9999 or after 9999 has no such time.
+    // The conversion fails only for a clock outside the years -9999 to 9999.
     Time(SystemTime::now().try_into().unwrap_or_default())
 }
 

@@ -1,4 +1,4 @@
-//! The flags by which a command finds the agent's API.
+//! Defines the flags that tell a command how to connect to the agent's API.
 
 use std::ffi::OsString;
 
@@ -11,25 +11,25 @@ use crate::{
     token::{Token, TokenError},
 };
 
-/// The place of the API where nothing else is said, as in `--http` of the agent.
+/// The default API address, which matches the default of the agent's `--http`.
 const DEFAULT_HTTP: &str = "127.0.0.1:7947";
 
-/// The place of an agent's API, and the token for it.
+/// The address of an agent's API and the file containing its token.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct At {
-    /// Where the agent's API is: ADDR:PORT or unix:PATH
+    /// Address of the agent's API, as ADDR:PORT or unix:PATH
     #[arg(long, value_name = "ADDR:PORT|unix:PATH", env = variable("http"), hide_env_values = true, default_value = DEFAULT_HTTP,
           value_parser = first_http)]
     http: HttpAddr,
-    /// The file with the token of the agent's API, where it has one
+    /// File containing the API token, if the agent requires one
     #[arg(long, value_name = "FILE", env = variable("http-token-file"), hide_env_values = true, value_hint = ValueHint::FilePath)]
     http_token_file: Option<OsString>,
 }
 
 impl At {
-    /// A client of that agent.
+    /// Creates a client for the agent, reading the token file if one is set.
     pub(super) fn client(&self) -> Result<Client, TokenError> {
-        // `${NAME:-}` in a compose file leaves an empty variable behind.
+        // Treat an empty value as unset: `${NAME:-}` in a Compose file produces one.
         let file = self.http_token_file.as_deref().filter(|file| !file.is_empty());
         let token = file.map(|file| {
             let path = expand_path(file).map_err(|problem| TokenError { path: file.into(), problem })?;
@@ -39,8 +39,8 @@ impl At {
     }
 }
 
-/// Reads the first of several addresses: an agent may listen at several, and its variable then names them all. An empty one
-/// counts as not given, like every variable.
+/// Parses the first address of a comma-separated list, because the environment variable is shared with the agent, which
+/// may listen on several. An empty value counts as unset, as for all variables.
 fn first_http(text: &str) -> Result<HttpAddr, String> {
     let first = unquoted(text.trim()).split(',').map(str::trim).find(|addr| !addr.is_empty());
     value::http(first.unwrap_or(DEFAULT_HTTP))

@@ -1,4 +1,5 @@
-//! `bootstrap`: the server's decision and its reasons, and the changes to it that only a person may make.
+//! Implements `bootstrap`, which shows the decision and its reasons, and the subcommands with which an operator changes
+//! it.
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -29,34 +30,45 @@ use crate::{
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct BootstrapArgs {
-    /// What to do instead of showing the decision
+    /// The subcommand to run instead of showing the decision
     #[command(subcommand)]
     act: Option<Act>,
     #[command(flatten)]
     view: View,
-    /// How to show the answer; the table begins with a sentence that says what to do
+    /// Output format; the table starts with a summary of what to do
     #[arg(long, value_enum, default_value = "table")]
     format: Format,
 }
 
-/// Changes to the founding.
+/// The subcommands of `bootstrap`.
 #[derive(Debug, Subcommand)]
 enum Act {
-    /// Reports that the cluster's group exists, for a server that does not report it itself
+    /// Report that the cluster has formed
+    ///
+    /// Use this for a server that does not send the report itself.
     Complete(CompleteArgs),
-    /// Brings a cluster under its agents that none of them founded: its servers hold data already
+    /// Adopt an existing cluster that the agents did not bootstrap
+    ///
+    /// Use this when the servers already have data.
     Adopt(AdoptArgs),
-    /// Bootstraps with exactly these servers, against what is known, where no group is established
+    /// Force a bootstrap with exactly the given founders
+    ///
+    /// Overrides the agents' current bootstrap state. Requires --i-will-lose-data if a cluster is already established
+    /// or a server has already been started.
     Override(OverrideArgs),
-    /// Takes back what this agent's server has reported about its group
+    /// Withdraw the local server's report that the cluster has formed
     Retract(RetractArgs),
-    /// Says which of the clusters of one name is meant; the others are given up
+    /// Resolve a split brain by choosing which cluster to keep
+    ///
+    /// All other clusters with the same name are retired.
     Resolve(ResolveArgs),
-    /// Has this agent start over as a new node, or says that a cluster is over
+    /// Reset this agent to a new node, or retire a cluster
     Reset(ResetArgs),
-    /// Says that an agent is gone for good, so that it counts no more
+    /// Declare that an agent is permanently gone
+    ///
+    /// Bootstrap no longer counts that agent, unless it responds again.
     Vouch(VouchArgs),
-    /// Checks the proof of a bootstrap in a file, without an agent
+    /// Verify a bootstrap certificate from a file, without an agent
     Verify(VerifyArgs),
 }
 
@@ -72,10 +84,10 @@ struct RetractArgs {
 struct ResolveArgs {
     #[command(flatten)]
     at: At,
-    /// The cluster that is meant
+    /// Id of the cluster to keep
     #[arg(long, value_name = "ID")]
     keep: ClusterId,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
 }
@@ -85,10 +97,10 @@ struct ResolveArgs {
 struct VouchArgs {
     #[command(flatten)]
     at: At,
-    /// The id of an agent, or the address at which none answers any more
+    /// Node id or address of the agent that is permanently gone
     #[arg(long, value_name = "ADDR|ID")]
     gone: String,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
 }
@@ -98,18 +110,18 @@ struct VouchArgs {
 struct CompleteArgs {
     #[command(flatten)]
     at: At,
-    /// Version of the list of voters, such as the log index of the server's configuration; the highest wins [default: newer than
-    /// all that were reported without one]
+    /// Version of the voter list, such as the log index of the server's configuration; the highest wins [default: newer
+    /// than all lists reported without a version]
     #[arg(long, value_name = "N")]
     config_index: Option<u64>,
-    /// A voter, by node id, by ordinal, or by an endpoint as `raft=10.0.0.9:5001`; one that is new and has a number is given it as
-    /// `4=ID`; repeatable [default: those known]
+    /// A voter, by node id, ordinal or endpoint (such as `raft=10.0.0.9:5001`); use `4=ID` to give a new voter's
+    /// number; repeatable [default: the known voters]
     #[arg(long, value_name = "[N=]ID|ORDINAL|NAME=ADDR", value_parser = voter)]
     voter: Vec<VoterRequest>,
-    /// Brings a cluster under this agent that it did not found, of the id in --cluster-id
+    /// Adopt the cluster given by --cluster-id, which this agent did not bootstrap
     #[arg(long, requires = "cluster_id")]
     adopt: bool,
-    /// The cluster, if it is not the one that is known here
+    /// Id of the cluster [default: the cluster known to this agent]
     #[arg(long, value_name = "ID")]
     cluster_id: Option<ClusterId>,
 }
@@ -119,13 +131,13 @@ struct CompleteArgs {
 struct ResetArgs {
     #[command(flatten)]
     at: At,
-    /// Say that this cluster is over, instead of starting over
+    /// Retire this cluster instead of resetting the agent
     #[arg(long, value_name = "ID", conflicts_with = "i_will_lose_data")]
     cluster: Option<ClusterId>,
-    /// Forget the cluster even where its group exists
+    /// Reset the agent even if its cluster is established
     #[arg(long)]
     i_will_lose_data: bool,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
 }
@@ -273,7 +285,8 @@ async fn vouch(args: VouchArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
     speak(&client, "/v1/bootstrap/vouch", &VouchRequest { gone: args.gone }, &done, output).await
 }
 
-/// Says an operator's word; tells what it has `done`, how far it reaches, and the decision that follows.
+/// Sends an operator directive, then prints the `done` message, the nodes on which it applies, and the resulting
+/// decision.
 async fn speak(
     client: &Client,
     path: &str,

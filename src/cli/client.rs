@@ -1,4 +1,4 @@
-//! A client of the API, over TCP or a unix socket: one connection a request.
+//! Implements the CLI's HTTP client for the agent's API, over TCP or a Unix socket. Each request uses a new connection.
 
 mod legacy;
 
@@ -26,66 +26,67 @@ use crate::{
     token::Token,
 };
 
-/// The path of the decision, without the server's own question.
+/// The path that reads the bootstrap decision without recording the read as a request from the local server.
 pub(super) const LOOK: &str = "/v1/bootstrap?look=true";
 
-/// Time for an answer beside the wait that was asked for: loopback takes a millisecond, a join of many silent addresses
-/// some seconds.
+/// The response timeout, added to any long-poll duration. A loopback request takes a millisecond, but joining many
+/// unresponsive addresses takes several seconds.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
-/// An agent that did not answer as it should.
+/// An error from a request to the agent's API.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// Nobody listens there, or the network is in the way.
+    /// The connection could not be opened: nothing is listening, or the network blocks it.
     #[error("cannot reach the agent at {at}: {error}: is it running? --http says where")]
     Unreachable {
         /// The agent's address.
         at: HttpAddr,
-        /// The reason, in the system's words.
+        /// The operating system's error message.
         error: String,
     },
-    /// The connection broke before the answer was whole.
+    /// The connection broke before the response was complete.
     #[error("the agent at {at} broke off its answer: {error}: did it stop?")]
     Broken {
         /// The agent's address.
         at: HttpAddr,
-        /// The broken part.
+        /// The underlying HTTP error.
         error: hyper::Error,
     },
-    /// No answer came in time.
+    /// The request timed out.
     #[error("the agent at {at} did not answer within {} s: is it overloaded or paused?", within.as_secs())]
     Silent {
         /// The agent's address.
         at: HttpAddr,
-        /// The time it had.
+        /// The timeout that elapsed.
         within: Duration,
     },
-    /// The agent refuses.
+    /// The agent returned an error status.
     #[error("the agent at {at} refused {path}: {detail}")]
     Refused {
         /// The agent's address.
         at: HttpAddr,
-        /// The path that was asked for.
+        /// The request path.
         path: String,
         /// The HTTP status.
         status: u16,
-        /// The agent's reason.
+        /// The agent's error message.
         detail: String,
     },
-    /// Something else listens there, or another version.
+    /// The response could not be parsed: the address belongs to another program or an incompatible version.
     #[error("the answer of {at} to {path} is not that of a chronik-agent: {error}: --http says where it is")]
     NotUnderstood {
         /// The agent's address.
         at: HttpAddr,
-        /// The path that was asked for.
+        /// The request path.
         path: String,
-        /// The mistake in the answer.
+        /// The parse error.
         error: String,
     },
 }
 
 impl ClientError {
-    /// True if the same question may be answered later: the agent is about to start, to stop or to start again, or its disk is full.
+    /// Returns true if a retry may succeed, because the agent may be starting, stopping or restarting, or its disk may
+    /// be full.
     pub(super) fn will_pass(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Broken { .. } | Self::Silent { .. } => true,
@@ -95,12 +96,12 @@ impl ClientError {
     }
 }
 
-/// A good answer.
+/// A successful response from the agent.
 #[derive(Debug)]
 pub(super) struct Answer {
     /// The `X-Chronik-Index` header, if there is one.
     pub(super) index: Option<u64>,
-    /// The body.
+    /// The response body.
     pub(super) body: Bytes,
 }
 
@@ -124,17 +125,17 @@ impl Client {
         Self { at, token }
     }
 
-    /// Asks for `path`; `wait` is how long the request itself asks the agent to wait.
+    /// Sends a `GET` request. `wait` is the long-poll duration requested in `path`, and extends the timeout.
     pub(super) async fn get(&self, path: &str, wait: Duration) -> Result<Answer, ClientError> {
         self.request(Method::GET, path, Bytes::new(), wait).await
     }
 
-    /// Asks for `path` as it is now, and reads the answer.
+    /// Sends a `GET` request without long polling and parses the JSON response.
     pub(super) async fn read_now<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
         self.read(path, &self.get(path, Duration::ZERO).await?)
     }
 
-    /// The decision, without the server's own question.
+    /// Fetches the bootstrap decision without recording the read as a request from the local server.
     pub(super) async fn known(&self) -> Result<Bootstrap, ClientError> {
         self.read_now(LOOK).await
     }
@@ -147,7 +148,7 @@ impl Client {
         self.read(path, &self.post_bytes(path, body(request)).await?)
     }
 
-    /// Sends a body as it is; empty for none.
+    /// Sends a `POST` request with a raw body, which may be empty.
     pub(super) async fn post_bytes(&self, path: &str, body: Bytes) -> Result<Answer, ClientError> {
         self.request(Method::POST, path, body, Duration::ZERO).await
     }
@@ -164,7 +165,7 @@ impl Client {
         self.read(path, &self.request(Method::DELETE, path, Bytes::new(), Duration::ZERO).await?)
     }
 
-    /// Reads an answer to `path`.
+    /// Parses the JSON response from `path`, falling back to the schema of the first release.
     pub(super) fn read<T: DeserializeOwned>(&self, path: &str, answer: &Answer) -> Result<T, ClientError> {
         serde_json::from_slice(&answer.body).or_else(|error| {
             legacy::read(path, &answer.body).ok_or_else(|| self.not_understood(path, error.to_string()))
@@ -220,7 +221,7 @@ impl Client {
     }
 
     fn unreachable(&self, error: &io::Error) -> ClientError {
-        // "Connection refused (os error 111)": the number says nothing more.
+        // Drop the error number from messages such as "Connection refused (os error 111)"; it adds nothing.
         let text = error.to_string();
         let text = text.split(" (os error").next().unwrap_or(&text).to_lowercase();
         ClientError::Unreachable { at: self.at.clone(), error: text }
@@ -251,7 +252,7 @@ impl Client {
         }
         let request = request.body(Full::new(body)).expect("paths are made of encoded parts");
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        // Dropped with its connection at the end of this function.
+        // Dropping the set at the end of this function aborts the connection task.
         let mut tasks = JoinSet::new();
         tasks.spawn(connection);
         let response = sender.send_request(request).await.map_err(broken)?;
@@ -273,7 +274,7 @@ fn body(request: &impl Serialize) -> Bytes {
     serde_json::to_vec(request).expect("requests have text keys only and serialise infallibly").into()
 }
 
-/// A path with a query.
+/// Returns `path` with `pairs` appended as a URL-encoded query string.
 pub(super) fn with_query<'a>(path: &str, pairs: impl IntoIterator<Item = (&'a str, String)>) -> String {
     let mut query = form_urlencoded::Serializer::new(String::new());
     query.extend_pairs(pairs);
@@ -283,7 +284,7 @@ pub(super) fn with_query<'a>(path: &str, pairs: impl IntoIterator<Item = (&'a st
     }
 }
 
-/// The person who types the command, as the system knows them: their name stands beside what they say to the agents.
+/// Returns the login name of the user running the command, which the agent records with operator directives.
 fn person() -> Option<PersonName> {
     let names = ["SUDO_USER", "USER", "LOGNAME"].into_iter().filter_map(std::env::var_os);
     names.filter_map(|name| name.to_str()?.parse().ok()).next()

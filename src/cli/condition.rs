@@ -1,4 +1,4 @@
-//! The conditions that `wait` and `exec` wait for, and the wait itself: the API's long poll, repeated until one is met.
+//! Defines the conditions that `wait` and `exec` wait for, and long-polls the API until one is met.
 
 use std::{str::FromStr, time::Duration};
 
@@ -11,23 +11,23 @@ use crate::{
     membership::MemberStatus,
 };
 
-/// Longest wait of a single request; short enough for a proxy between.
+/// The maximum duration of one long poll, short enough not to hit a proxy's idle timeout.
 const SLICE: Duration = Duration::from_secs(30);
 
 /// A state of the agent to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
-    /// The agent has been in contact with another one.
+    /// The agent has been in contact with another agent.
     Joined,
     /// At least this number of members is alive.
     Members(usize),
     /// A majority of the voters is alive.
     Quorum,
-    /// The server may start: any decision but to wait.
+    /// The server may start: the decision is `bootstrap`, `resume` or `join`.
     Bootstrap,
-    /// The cluster's group exists.
+    /// A server has reported that the cluster has formed.
     Established,
-    /// The server beside the agent votes.
+    /// The local server is a voter.
     Vote,
 }
 
@@ -51,39 +51,39 @@ impl FromStr for Condition {
     }
 }
 
-/// The distance of an answer from the condition.
+/// The result of checking a response against the condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Standing {
     /// The condition is met.
     Met,
-    /// It is not met yet; the text says what is missing.
+    /// The condition is not met yet. The text says what is missing.
     Lacks(String),
-    /// It will not be met by waiting; the text says why.
+    /// The decision is `conflict`, which waiting will not resolve. The text gives the reasons.
     Conflict(String),
 }
 
-/// Origin of a question for the decision.
+/// The party on whose behalf the bootstrap decision is requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Asker {
-    /// The server's own: that it is told to bootstrap is noted.
+    /// The server itself. The agent records it when it returns a `bootstrap` decision.
     Server,
-    /// That of a command which says by itself when it starts the server, of this id where it knows that.
+    /// A launcher such as `exec`, which reports the server's start separately. Holds the server's id, if known.
     Starter(Option<String>),
 }
 
-/// The end of a wait.
+/// The outcome of waiting for a condition.
 #[derive(Debug)]
 pub(super) enum Waited {
-    /// The condition is met, by this answer.
+    /// The condition was met by this response.
     Met(Answer),
-    /// A conflict, in a sentence.
+    /// The decision is `conflict`, for the given reasons.
     Conflict(String),
-    /// The time is over.
+    /// The timeout expired.
     TimedOut,
 }
 
 impl Condition {
-    /// The path whose answer shows it.
+    /// Returns the API path to poll for this condition.
     pub(super) fn path(self) -> &'static str {
         match self {
             Self::Joined => "/v1/self",
@@ -93,7 +93,7 @@ impl Condition {
         }
     }
 
-    /// The part of the query that says who asks.
+    /// Returns the query parameters that identify the requester.
     fn about(self, asker: &Asker) -> impl Iterator<Item = (&'static str, String)> {
         let starter = match asker {
             Asker::Starter(id) if self.path() == "/v1/bootstrap" => Some(id),
@@ -140,7 +140,7 @@ impl Condition {
         Ok(lack.map_or(Standing::Met, Standing::Lacks))
     }
 
-    /// Asks until it is met, or until `limit` is over.
+    /// Polls the agent until the condition is met, a conflict occurs or `limit` expires.
     pub(super) async fn wait(
         self,
         client: &Client,
@@ -167,7 +167,7 @@ impl Condition {
                 index.map(|index| [("index", index.to_string()), ("wait", format!("{}s", SLICE.as_secs()))]);
             let path = with_query(self.path(), self.about(asker).chain(poll.into_iter().flatten()));
             let answer = match waiting.during(client.get(&path, SLICE)).await {
-                // Another start of the agent counts its changes anew.
+                // Retry without the index, because a restarted agent numbers its changes from the beginning.
                 Err(error) if error.will_pass() => {
                     waiting.lacks(error.to_string());
                     let path = with_query(self.path(), self.about(asker));

@@ -1,5 +1,4 @@
-//! The configuration of a server that is about to be started: its arguments, its environment and its files, filled from the
-//! decision.
+//! Builds a server's arguments, environment and configuration files from the bootstrap decision, for `exec`.
 
 mod catalog;
 mod chronik;
@@ -38,33 +37,37 @@ use super::{
 };
 use crate::servers::{DataWords, Kind};
 
-/// The flags of `exec` that say what the server is told.
+/// The flags of `exec` that control the server's generated configuration.
 #[derive(Debug, Args)]
 pub(super) struct Configuration {
-    /// `etcd` appends --name, --initial-cluster and so on; `nats`, `rabbitmq`, `redis`, `sentinel`, `chronik` and `zookeeper` write the
-    /// file that such a server reads, to --output, and name it to the command where that has a word for it; any other is a file of yours,
-    /// filled and written to --output; repeatable, each with an --output of its own in the same order [default: that of the
-    /// agent's --server]
+    /// Built-in template or template file to render; repeatable [default: the template for the agent's --server]
+    ///
+    /// `etcd` appends flags such as --name and --initial-cluster to the command. `nats`, `rabbitmq`, `redis`,
+    /// `sentinel`, `chronik` and `zookeeper` write the server's configuration file to --output and, where possible,
+    /// pass it to the command. Any other value is the path of your own template, which is rendered to --output. Give
+    /// one --output for each template that writes a file, in the same order.
     #[arg(long = "template", value_name = "etcd|nats|rabbitmq|redis|sentinel|chronik|zookeeper|FILE")]
     templates: Vec<Template>,
-    /// Where the filled template is written. Kept as it is once the server holds data, since servers write their newer
-    /// members there
+    /// File to write the rendered template to
+    ///
+    /// Once the server has data, a file that it may maintain is not overwritten, because servers record membership
+    /// changes there.
     #[arg(long = "output", value_name = "FILE")]
     outputs: Vec<PathBuf>,
-    /// Writes each --output anew at each start: for a server that never changes it by itself
+    /// Overwrite each --output on every start; use this if the server never modifies the file
     #[arg(long)]
     rewrite: bool,
-    /// A further value for `{{ }}`, such as `scheme=https` or `node_id=4`; repeatable
+    /// Extra variable for `{{ }}` templates, such as `scheme=https` or `node_id=4`; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     set: Vec<(String, String)>,
-    /// A variable for the command's environment, with `{{ }}` in its value filled; repeatable
+    /// Environment variable for the command; `{{ }}` in the value is rendered; repeatable
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
     env: Vec<(String, String)>,
     #[arg(skip)]
     attested: Option<Attested>,
 }
 
-/// Everything that a start needs, before anything is written.
+/// The command, files and messages for one server start, computed before anything is written.
 #[derive(Debug)]
 struct Plan {
     launch: Launch,
@@ -81,7 +84,7 @@ fn pair(text: &str) -> Result<(String, String), String> {
 }
 
 impl Configuration {
-    /// Refuses templates that make a file and have no place for it, and the other way round.
+    /// Checks that there is exactly one `--output` for each template that produces a file.
     pub(super) fn check(&self) -> Result<(), ExecError> {
         let files = self.templates.iter().filter(|template| template.makes_file()).count();
         let places = self.outputs.len();
@@ -96,41 +99,42 @@ impl Configuration {
         }
     }
 
-    /// The values that the user has set.
+    /// Returns the template variables given with `--set`.
     pub(super) fn set(&self) -> &[(String, String)] {
         &self.set
     }
 
-    /// The files that are written, of which none is the server's data.
+    /// Returns the paths of the generated files, which do not count as server data.
     pub(super) fn outputs(&self) -> &[PathBuf] {
         &self.outputs
     }
 
-    /// True if a template for a known server is used.
+    /// Returns true if any built-in template is used.
     pub(super) fn has_built_in_template(&self) -> bool {
         self.templates.iter().any(|template| !matches!(template, Template::File(_)))
     }
 
-    /// The output of the Chronik template, if it is used without `--set data_dir`.
+    /// Returns the output path of the Chronik template, if that template is used without `--set data_dir`.
     pub(super) fn chronik_output_without_data_dir(&self) -> Option<&Path> {
         let mut files = self.templates.iter().filter(|template| template.makes_file()).zip(&self.outputs);
         let (_, output) = files.find(|(template, _)| **template == Template::Chronik)?;
         self.set.iter().all(|(key, _)| key != "data_dir").then_some(output)
     }
 
-    /// The outputs and the merged copy of etcd's file: all that `exec` may write into the data directory `dir`.
+    /// Returns every file that `exec` may write into the data directory `dir`: the outputs and the merged etcd
+    /// configuration.
     pub(super) fn written(&self, dir: &Path) -> Vec<PathBuf> {
         self.outputs.iter().cloned().chain([dir.join(etcd::MERGED)]).collect()
     }
 
-    /// The data directory that the command or its configuration names.
+    /// Returns the data directory specified by the server's command line or configuration.
     pub(super) fn data_dir(&self, words: &[OsString]) -> Result<Option<PathBuf>, ExecError> {
         let effective = self.etcd(words)?.and_then(|etcd| etcd.path("data-dir"));
         let set = data_dir::named(&[], &self.set, "data_dir");
         Ok(set.or(effective).or_else(|| data_dir::named(words, &[], "data_dir")))
     }
 
-    /// The directory of the server's log, if it has a separate one.
+    /// Returns the server's write-ahead log directory, if it has a separate one.
     pub(super) fn log_dir(&self, words: &[OsString], names: DataWords) -> Result<Option<PathBuf>, ExecError> {
         let variable =
             || std::env::var_os(names.log_dir_variable).filter(|dir| !dir.is_empty()).map(PathBuf::from);
@@ -140,7 +144,8 @@ impl Configuration {
         })
     }
 
-    /// Records the directory that is reported to the agent. `is_exact` is true if a driver reads the data in it.
+    /// Records `dir` as the data directory reported to the agent, and checks that etcd, if used, is configured to use
+    /// it. `is_exact` is true if a driver reads the data at fixed paths in `dir`.
     pub(super) fn attest(&mut self, words: &[OsString], dir: &Path, is_exact: bool) -> Result<(), ExecError> {
         let used = self.etcd(words)?.and_then(|etcd| etcd.get("data-dir"));
         let used = used.filter(|_| !self.unfilled(words).is_in_container());
@@ -162,7 +167,7 @@ impl Configuration {
         }
     }
 
-    /// Renders and checks everything, then writes the files. Returns the command to run.
+    /// Renders and validates the whole configuration, then writes the files. Returns the command to run.
     pub(super) fn apply(
         &self,
         filler: &Filler,
@@ -209,7 +214,8 @@ impl Configuration {
         let Plan { launch, files, notes } = plan;
         let (name, text) = template.read()?;
         let filled = filler.fill(&name, &text);
-        // A server with data may have written newer members into its file than any agent knows. In a recovery, those are lost.
+        // A server with data may have written a newer member list to its file than any agent knows, so keep the file.
+        // Quorum recovery discards that list.
         let is_stale = self.rewrite || template.is_fresh() || filler.recovers() && template.tells_recovery();
         let is_kept = has_data && !is_stale && path.exists();
         let text = if is_kept {
@@ -250,7 +256,7 @@ impl Configuration {
         Ok(())
     }
 
-    /// etcd's settings as far as they are known before the decision; `None` if `exec` does not configure an etcd.
+    /// Returns etcd's settings as far as they are known before the decision, or `None` if the server is not etcd.
     fn etcd(&self, words: &[OsString]) -> Result<Option<etcd::Settings>, ExecError> {
         let launch = self.unfilled(words);
         let is_etcd =
@@ -270,13 +276,14 @@ impl Configuration {
         }
     }
 
-    /// The command, with `{{ }}` filled in its words and variables.
+    /// Builds the command, rendering `{{ }}` templates in its arguments and environment variables.
     fn launch(&self, filler: &Filler, words: &[OsString]) -> Result<Launch, ExecError> {
         let mut filled = Vec::new();
         for (at, word) in words.iter().enumerate() {
             let place = if at == 0 { "the command".to_owned() } else { format!("argument {at}") };
             let text = fill(filler, &place, word)?;
-            // `{% if decision == "join" %}--join{% endif %}` is no argument at all for the others.
+            // Drop an argument whose conditional renders as empty, such as
+            // `{% if decision == "join" %}--join{% endif %}`.
             let is_left_out = text.is_empty() && word.to_string_lossy().contains("{%");
             if !is_left_out {
                 filled.push(text);

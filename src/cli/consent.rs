@@ -1,10 +1,11 @@
-//! The consent of a person to a change.
+//! Asks the user to confirm a change.
 
 use std::io::{self, BufRead as _, IsTerminal as _};
 
 use super::output::Output;
 
-/// Asks the person at the terminal, unless `--yes` has answered already. Without a terminal nothing else is an answer.
+/// Returns true if `--yes` was given or the user confirms at the prompt. If standard input is not a terminal, only
+/// `--yes` confirms.
 pub(super) fn is_agreed(yes: bool, output: &mut Output<'_>) -> io::Result<bool> {
     if yes {
         return Ok(true);

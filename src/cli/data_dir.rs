@@ -1,4 +1,4 @@
-//! The data directory of a server that is about to be started: tells if there is data, and the server's id.
+//! Inspects a server's data directory before `exec` starts it, to find the server's id and whether it has data.
 
 use std::{
     collections::BTreeMap,
@@ -20,16 +20,18 @@ use crate::{
     servers::{DataPlace, Driver},
 };
 
-/// The file with the server's id. It lies beside the data, so that a server that loses its data is another server.
+/// The file that stores the server's id. It is in the data directory, so a server that loses its data gets a new
+/// identity.
 const ID_FILE: &str = ".chronik-server-id";
-/// Mode of that file: readable for all, because the id is no secret.
+/// The mode of the id and start counter files: world-readable, because they are not secret.
 const ID_MODE: u32 = 0o644;
-/// The file with the number of the last start. It lies beside the data, so that a backup brings back the number, too.
+/// The file that stores the start counter. It is in the data directory, so restoring a backup also restores an older
+/// counter.
 const STARTS_FILE: &str = ".chronik-server-starts";
-/// Time after a start in which it counts as failed if nothing was written. Later, the server that ran writes elsewhere, which is found out
-/// in this way: `--attest` has to name the right directory before a disk is lost.
+/// The period after a start during which an unchanged data directory means that the start failed. After that, it
+/// suggests that the server ran and wrote elsewhere. This exposes a wrong `--attest` directory before a disk is lost.
 const FAILS_WITHIN: Duration = Duration::from_secs(600);
-/// Names that are no data: ours, and that of a fresh file system.
+/// Directory entries that do not count as server data: the files of `exec`, and `lost+found` on a new file system.
 const NO_DATA: [&str; 5] = [
     ID_FILE,
     ".chronik-server-id.chronik-agent",
@@ -38,64 +40,67 @@ const NO_DATA: [&str; 5] = [
     "lost+found",
 ];
 
-/// A server as its data directory shows it.
+/// The server state found in a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Found {
-    /// The id that is kept there; made now if there was none.
+    /// The server's id, read from the directory or newly generated if there was none.
     pub(super) server_id: String,
-    /// True if there is anything else.
+    /// True if the directory contains server data.
     pub(super) has_state: bool,
-    /// The group of the data by the server's own name for it, if a driver reads that.
+    /// The server's own identifier for the cluster that the data belongs to, if a driver can read it.
     pub(super) group: Option<String>,
-    /// Number of the last start, or of the last entry in the log; `None` if there is none.
+    /// The start counter, or the position of the last log entry if a driver reads the data; `None` if there is none.
     pub(super) starts: Option<u64>,
-    /// True if nothing was written since that start.
+    /// True if the server has written nothing since its last start.
     pub(super) unwritten: bool,
 }
 
-/// A data directory, and how to look into it.
+/// A server's data directory, and the method used to inspect it.
 #[derive(Debug)]
 pub(super) enum DataDir {
-    /// By a file of ours in it.
+    /// A directory in which `exec` keeps its own files for the server's id and start counter.
     Plain {
-        /// The directory.
+        /// The path of the data directory.
         dir: PathBuf,
-        /// Files that `exec` writes, perhaps there: they are no data.
+        /// The files that `exec` generates, which do not count as server data if they are in the directory.
         ours: Vec<PathBuf>,
-        /// The name of its agent, with which the id of a new one begins: some servers bear that id.
+        /// The agent's name, used as the prefix of a new server id because some servers use that id as their name.
         name: String,
         /// The driver, if there is one.
         driver: Option<Box<dyn Driver>>,
         /// True if the last start had failed before anything was written.
         unwritten: bool,
     },
-    /// By the driver of its server, which leaves nothing there.
+    /// A directory whose data the server's driver can read, so no id or counter file is stored in it.
     Driven {
-        /// The driver.
+        /// The driver that reads the server's data.
         driver: Box<dyn Driver>,
-        /// The places of the data.
+        /// The server's data and log directories.
         place: DataPlace,
-        /// The id of the server while it is blank: another one as soon as anything has been written there.
+        /// The placeholder id used while the server has no data. It changes as soon as anything is written to the
+        /// directory.
         blank: String,
     },
 }
 
 impl DataDir {
-    /// The data directory of a server beside this agent that this driver knows.
+    /// Creates a data directory that `driver` inspects. `agent` is the local node id, which becomes part of the
+    /// placeholder server id.
     pub(super) fn driven(driver: Box<dyn Driver>, place: DataPlace, agent: NodeId) -> Self {
         let written = last_written(&driver.first_filled(&place)).unwrap_or_else(|_| new_id());
         let blank = format!("{}:blank/{agent}-{written}", driver.kind().word());
         Self::Driven { driver, place, blank }
     }
 
-    /// The data directory of any other server; `ours` are the files that `exec` writes, and `name` that of its agent.
+    /// Creates a data directory for a server whose data no driver can read. `ours` lists the files that `exec`
+    /// generates, and `name` is the agent's name.
     pub(super) fn plain(
         driver: Option<Box<dyn Driver>>,
         dir: &Path,
         ours: &[PathBuf],
         name: &str,
     ) -> Result<Self, ExecError> {
-        // Files that this program writes from now on are no change of the server's.
+        // Check now, so that files that `exec` writes later are not mistaken for writes by the server.
         let unwritten = is_unwritten(dir).map_err(|error| cannot_use(dir, error))?;
         Ok(Self::Plain {
             dir: dir.to_owned(),
@@ -106,7 +111,7 @@ impl DataDir {
         })
     }
 
-    /// Looks into it.
+    /// Inspects the directory and returns the server's id and data state.
     pub(super) fn look(&self) -> Result<Found, ExecError> {
         match self {
             Self::Plain { dir, ours, name, unwritten, .. } => {
@@ -122,19 +127,20 @@ impl DataDir {
                     has_state,
                     group: identity.map(|identity| identity.group),
                     starts: driver.last_entry(place)?,
-                    // Its id is another one as soon as anything was written.
+                    // This is safe, because the placeholder id changes as soon as anything is written.
                     unwritten: !has_state,
                 })
             }
         }
     }
 
-    /// True if a start is the server's way back to the others, whether they have removed it or not.
+    /// Returns true if this kind of server rejoins the cluster just by starting, even after it was removed.
     pub(super) fn takes_place_itself(&self) -> bool {
         matches!(self, Self::Plain { driver: Some(driver), .. } if driver.kind().facts().takes_place_itself)
     }
 
-    /// The lack of a server without data, before it may start beside these others.
+    /// Returns what a server without data must still wait for before it may start alongside the servers at `others`, if
+    /// anything.
     pub(super) async fn lacks(&self, others: &[Endpoints]) -> Option<String> {
         match self {
             Self::Plain { driver: Some(driver), .. } => driver.lacks(others, unix_ms()).await,
@@ -142,7 +148,8 @@ impl DataDir {
         }
     }
 
-    /// Files that a server with data keeps, with what they should hold for the endpoints of the voters, by their numbers.
+    /// Returns the configuration files that need updated peer addresses, each with its new content. `voters` maps each
+    /// voter's ordinal to its current endpoints.
     pub(super) fn readdressed(
         &self,
         configuration: &[PathBuf],
@@ -154,15 +161,16 @@ impl DataDir {
         }
     }
 
-    /// Looks into it once more, immediately before the server is started, and counts the start where the number can lie beside the
-    /// data: a driver leaves nothing there.
+    /// Inspects the directory again immediately before the server starts. Also increments the start counter, unless a
+    /// driver reads the data, in which case there is no counter file.
     pub(super) fn begin(&self) -> Result<Found, ExecError> {
         let Self::Plain { dir, .. } = self else {
-            // The id of a blank one is this program's own: it is its first start.
+            // A server without data has a placeholder id from `exec`, so this is the first start under that id.
             let found = self.look()?;
             return Ok(Found { starts: found.starts.or((!found.has_state).then_some(1)), ..found });
         };
-        // Beside the data first: a crash before the agent knows makes no data look old.
+        // Write the counter before reporting it, so that a crash in between cannot make the data look like an old
+        // backup.
         let starts = count_start(dir).map_err(|error| cannot_use(dir, error))?;
         Ok(Found { starts: Some(starts), ..self.look()? })
     }
@@ -172,8 +180,8 @@ fn cannot_use(dir: &Path, error: io::Error) -> ExecError {
     ExecError::File { what: "cannot use", path: dir.to_owned(), error }
 }
 
-/// The directory that a command names itself, the data directory as `data_dir`: by an argument `--data-dir DIR` or
-/// `data_dir=DIR`, or by a value that is set for its template. One that is filled in later cannot be looked into.
+/// Returns the directory given for the setting `what`, such as `data_dir`. Looks in the `--set` values, then for
+/// arguments such as `--data-dir DIR` or `data_dir=DIR`. Ignores a value that is still an unrendered template.
 pub(super) fn named(command: &[OsString], set: &[(String, String)], what: &str) -> Option<PathBuf> {
     let is_name = |name: &str| name.trim_start_matches('-').replace('-', "_") == what;
     let set = set.iter().find(|(key, _)| is_name(key)).map(|(_, value)| value.clone());
@@ -185,34 +193,34 @@ pub(super) fn named(command: &[OsString], set: &[(String, String)], what: &str) 
     found.filter(|dir| !dir.is_empty() && !dir.contains("{{")).map(PathBuf::from)
 }
 
-/// Makes `dir` if it is missing, and the missing ones above it, for the owner of the one that is there: a server that gives up root
-/// has to write in it. One that is there stays as it is.
+/// Creates `dir` and any missing parents with the owner of the nearest existing ancestor, so that a server that drops
+/// root privileges can write to it. An existing directory is left unchanged.
 pub(super) fn make(dir: &Path) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
     let above = above(dir);
     make(above)?;
-    // Closed to others, because etcd warns about a data directory that is not.
+    // Use mode 0700, because etcd warns about a data directory that other users can access.
     fs::DirBuilder::new().mode(0o700).create(dir)?;
     let (made, above) = (fs::metadata(dir)?, fs::metadata(above)?);
     if (made.uid(), made.gid()) != (above.uid(), above.gid()) {
-        // Only root may give it away; for others it is their own server's.
+        // Only root may change the owner. For any other user the server runs as that user, so a failure is harmless.
         chown(dir, Some(above.uid()), Some(above.gid())).ok();
     }
     Ok(())
 }
 
-/// The directory that this one, or this file, lies in.
+/// Returns the parent directory of `path`, or `.` if it has none.
 pub(super) fn above(path: &Path) -> &Path {
     path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Looks into `dir`, which is made if it is missing; files at the places `ours` count as no data. The id of a new server begins
-/// with `name`.
+/// Inspects `dir`, creating it and the server id file if they are missing. The files in `ours` do not count as data. A
+/// new server id starts with `name`.
 ///
 /// # Errors
-/// If it cannot be read or written.
+/// Fails if the directory cannot be read or written.
 fn look(dir: &Path, ours: &[PathBuf], name: &str) -> io::Result<Found> {
     make(dir)?;
     let has_state = has_data(dir, ours)?;
@@ -228,24 +236,25 @@ fn look(dir: &Path, ours: &[PathBuf], name: &str) -> io::Result<Found> {
     }
     let id = new_id();
     let server_id = format!("{}-{}", plain(name), id.get(..8).unwrap_or(&id));
-    // Whole or not at all: half an id would be that of another server after the next start.
+    // Write atomically: a truncated id would identify a different server at the next start.
     durable::replace(&file, server_id.as_bytes(), ID_MODE)?;
     Ok(Found { server_id, has_state, group: None, starts, unwritten: false })
 }
 
-/// True if `dir` contains anything that `exec` did not write; `ours` are its output files.
+/// Returns true if `dir` contains anything that `exec` did not write. `ours` lists the output files of `exec`.
 pub(super) fn has_data(dir: &Path, ours: &[PathBuf]) -> io::Result<bool> {
     let place = |path: &PathBuf| Some(fs::canonicalize(above(path)).ok()?.join(path.file_name()?));
     let ours: Vec<PathBuf> = ours.iter().filter_map(place).collect();
     holds_data(&fs::canonicalize(dir)?, &ours)
 }
 
-/// True if there is anything but files at the places `ours`, and directories with nothing else in them.
+/// Returns true if `dir` contains anything other than the files of `exec` and the subdirectories that hold only such
+/// files.
 fn holds_data(dir: &Path, ours: &[PathBuf]) -> io::Result<bool> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let (path, name) = (entry.path(), entry.file_name());
-        // Servers write such a file anew under a name that begins with its own.
+        // Match by prefix, because servers rewrite a configuration file through a temporary file named after it.
         let begins_as = |ours: &PathBuf| {
             path.as_os_str().as_encoded_bytes().starts_with(ours.as_os_str().as_encoded_bytes())
         };
@@ -258,21 +267,22 @@ fn holds_data(dir: &Path, ours: &[PathBuf]) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Counts one more start of the server in `dir`, and returns its number; notes beside it how the directory is left to the server.
-/// Numbers are times, like the epochs of agents, so that they grow even where the file was deleted.
+/// Advances the start counter in `dir` and returns its new value. Also records the directory's modification stamp, to
+/// detect later writes. The counter is based on the clock, like an agent's epoch, so it increases even if the file was
+/// deleted.
 ///
 /// # Errors
-/// If it cannot be read or written.
+/// Fails if the directory cannot be read or written.
 fn count_start(dir: &Path) -> io::Result<u64> {
     let Epoch(number) = Epoch::next(read_starts(dir)?.0.map(Epoch), unix_ms());
     let file = dir.join(STARTS_FILE);
     durable::replace(&file, format!("{number}\n").as_bytes(), ID_MODE)?;
-    // Added in place, which does not change the directory.
+    // Append in place, which does not change the directory's modification time.
     fs::OpenOptions::new().append(true).open(file)?.write_all(last_change(dir)?.as_bytes())?;
     Ok(number)
 }
 
-/// The number of the last start, and the directory as it was left to the server then.
+/// Reads the start counter and the directory modification stamp that was recorded at the last start.
 fn read_starts(dir: &Path) -> io::Result<(Option<u64>, Option<String>)> {
     let kept = match fs::read_to_string(dir.join(STARTS_FILE)) {
         Ok(kept) => kept,
@@ -283,7 +293,7 @@ fn read_starts(dir: &Path) -> io::Result<(Option<u64>, Option<String>)> {
     Ok((lines.next().and_then(|number| number.parse().ok()), lines.next().map(str::to_owned)))
 }
 
-/// True if the last start was a moment ago, and `dir` is as it was left to the server then.
+/// Returns true if the last start was recent and `dir` has not been modified since.
 fn is_unwritten(dir: &Path) -> io::Result<bool> {
     let (Some(started), Some(left)) = read_starts(dir)? else { return Ok(false) };
     let is_recent = Duration::from_millis(unix_ms().saturating_sub(started)) < FAILS_WITHIN;
@@ -296,10 +306,12 @@ pub(super) fn unix_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The last change of an empty directory, which is made if it is missing: nothing was written there while that is the same.
+/// Returns the modification stamp of an empty directory, creating the directory if it is missing. An unchanged stamp
+/// means that nothing was written there.
 ///
 /// # Errors
-/// It is not empty, so that something may be written below it that does not show; or it cannot be made or read.
+/// Fails if the directory cannot be created or read, or is not empty, since the stamp would miss writes to existing
+/// entries.
 fn last_written(dir: &Path) -> io::Result<String> {
     make(dir)?;
     if fs::read_dir(dir)?.next().is_some() {
@@ -308,10 +320,11 @@ fn last_written(dir: &Path) -> io::Result<String> {
     last_change(dir)
 }
 
-/// The birth and the last change of a directory: of its own entries, not of what is in them.
+/// Returns a stamp made of a directory's inode, creation time and modification time. It reflects changes to the
+/// directory's entries, not to their contents.
 fn last_change(dir: &Path) -> io::Result<String> {
     let found = fs::metadata(dir)?;
-    // File systems need not know the birth.
+    // Not every file system records the creation time.
     let born = found.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
     let [seconds, nanoseconds] = [found.mtime(), found.mtime_nsec()];
     Ok(format!("{:x}-{:x}-{seconds:x}.{nanoseconds:x}", found.ino(), born.as_nanos()))

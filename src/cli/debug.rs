@@ -1,4 +1,4 @@
-//! `debug bundle`: everything that the agent tells of itself in one file, for whoever is asked for help.
+//! Implements `debug bundle`, which collects the agent's diagnostics in one file for troubleshooting.
 
 use std::{
     fs::OpenOptions, io::Write as _, os::unix::fs::OpenOptionsExt as _, path::PathBuf, time::Duration,
@@ -14,7 +14,7 @@ use super::{
     output::{Outcome, Output},
 };
 
-/// The answers in a bundle. Secrets are masked or absent in each of them.
+/// The API paths whose responses go into a bundle. Secrets are masked or absent in all of them.
 const PATHS: [&str; 12] = [
     "/v1/self",
     "/v1/info",
@@ -37,14 +37,16 @@ pub struct DebugArgs {
     act: Act,
 }
 
-/// A help for whoever looks for a fault.
+/// The subcommands of `debug`.
 #[derive(Debug, Subcommand)]
 enum Act {
-    /// Writes one JSON file with state, configuration, metrics and the last events of the agent; no secret is in it
+    /// Write the agent's diagnostics to a JSON file
+    ///
+    /// The file contains the agent's state, configuration, metrics and recent events, but no secrets.
     Bundle {
         #[command(flatten)]
         at: At,
-        /// The file; - for standard output
+        /// Output file, or - for standard output
         #[arg(long, value_name = "FILE", default_value = "chronik-agent-debug.json")]
         output: PathBuf,
     },
@@ -58,7 +60,7 @@ pub(super) async fn run(args: DebugArgs, output: &mut Output<'_>) -> Result<Outc
         let part = match client.get(path, Duration::ZERO).await {
             Ok(answer) => serde_json::from_slice(&answer.body)
                 .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(&answer.body).into_owned())),
-            // An agent without keys refuses the question for them, and says so.
+            // Record a refusal in the bundle. For example, an agent without keys refuses `/v1/keys`.
             Err(ClientError::Refused { detail, .. }) => serde_json::json!({ "refused": detail }),
             Err(error) => return Err(error.into()),
         };
@@ -70,7 +72,7 @@ pub(super) async fn run(args: DebugArgs, output: &mut Output<'_>) -> Result<Outc
         output.out.write_all(&text)?;
         return Ok(Outcome::Done);
     }
-    // Addresses and names are nobody else's business, either.
+    // Make the file private, because member names and addresses are sensitive too.
     let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&file);
     if let Err(error) = opened.and_then(|mut opened| opened.write_all(&text)) {
         writeln!(

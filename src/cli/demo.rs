@@ -1,4 +1,4 @@
-//! `demo`: a few hosts on this one, so that one can watch them form a cluster, and notice a death.
+//! Implements `demo`, which runs a few local agents to show them forming a cluster and detecting a failure.
 
 use std::{
     fs,
@@ -24,21 +24,21 @@ use crate::{
 
 pub use super::error::DemoError;
 
-/// Interval at which the agents are asked; short enough to see a suspicion pass.
+/// The interval between polls of the agents, short enough to show the brief suspect state.
 const REFRESH: Duration = Duration::from_millis(200);
-/// Time for the answers of one agent before the table goes on without it.
+/// The timeout for polling one agent, after which the table shows it as unresponsive.
 const ANSWER_WITHIN: Duration = Duration::from_millis(300);
 
 /// The flags of `demo`.
 #[derive(Debug, Args)]
 pub struct DemoArgs {
-    /// How many agents
+    /// Number of agents to run
     #[arg(long, default_value = "3", value_parser = clap::value_parser!(u16).range(1..=99))]
     nodes: u16,
-    /// A real server beside each agent
+    /// Also run a real server of this kind with each agent
     #[arg(long, value_enum)]
     server: Option<Server>,
-    /// Keep their state and logs afterwards, and say where they are
+    /// Keep the state and logs on exit, and print their location
     #[arg(long)]
     keep: bool,
 }
@@ -49,7 +49,7 @@ pub(super) async fn run(
     interrupt: impl Future<Output = ()>,
 ) -> Result<Outcome, CliError> {
     let mut interrupt = pin!(interrupt);
-    // Polled once before anything starts: from then on a signal is caught, and the agents are stopped at the end.
+    // Poll once before starting anything. This installs the signal handler, so the agents are always stopped on exit.
     tokio::select! {
         biased;
         () = interrupt.as_mut() => return Ok(Outcome::Done),
@@ -88,7 +88,7 @@ async fn watch(
             let last = nodes.first().map_or_else(String::new, Node::last_words);
             return Err(DemoError::AllEnded(last).into());
         }
-        // Beside the interrupt, so that Ctrl-C need not wait for an agent that is paused.
+        // Race against the interrupt, so that Ctrl-C does not wait for a paused agent.
         let rows = tokio::select! {
             rows = rows(nodes) => rows,
             () = interrupt.as_mut() => return Ok(()),
@@ -115,7 +115,7 @@ async fn watch(
     }
 }
 
-/// The answers of one agent.
+/// The API responses fetched from one demo agent.
 struct View {
     members: api::Members,
     quorum: api::Quorum,
@@ -171,7 +171,7 @@ fn quorum(quorum: &api::Quorum) -> String {
     format!("{word}, {} of {}", quorum.voters_alive, quorum.voters)
 }
 
-/// The state of the server beside an agent, or what it would be told.
+/// Describes the state of an agent's local server, or its bootstrap decision if no server responds.
 fn server(view: &View) -> String {
     match &view.myself.driver {
         Some(driver) if driver.answers => {
@@ -188,7 +188,7 @@ fn server(view: &View) -> String {
     }
 }
 
-/// Tells all to leave, waits as long as that may take, and ends those that did not.
+/// Asks all demo processes to stop, and waits up to the graceful leave timeout. Any that remain are killed on drop.
 async fn stop(nodes: &mut [Node]) {
     nodes.iter_mut().for_each(Node::ask_to_end);
     let all = async {

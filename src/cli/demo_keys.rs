@@ -1,11 +1,11 @@
-//! Keys that are pressed on a terminal, each at once and unseen.
+//! Reads single key presses from the terminal for the demo, without line buffering or echo.
 
 use std::io::{self, IsTerminal as _, Read as _};
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use tokio::sync::mpsc::{Receiver, channel};
 
-/// The keyboard, while it is read key by key; its terminal is as it was once this is dropped.
+/// A reader of single key presses. Restores the terminal's settings when dropped.
 #[derive(Debug)]
 pub(super) struct Keys {
     pressed: Receiver<u8>,
@@ -13,7 +13,7 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// Listens to standard input; `None` if that is no terminal.
+    /// Starts reading key presses from standard input. Returns `None` if it is not a terminal.
     pub(super) fn listen() -> Option<Self> {
         let stdin = io::stdin();
         if !stdin.is_terminal() {
@@ -24,14 +24,14 @@ impl Keys {
         now.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
         tcsetattr(&stdin, OptionalActions::Now, &now).ok()?;
         let (press, pressed) = channel(16);
-        // A thread of its own, which nobody waits for: a read of a terminal ends with the next key or never.
+        // Use a detached thread, because a terminal read blocks until the next key press, possibly forever.
         std::thread::spawn(move || {
             stdin.lock().bytes().map_while(Result::ok).try_for_each(|key| press.blocking_send(key))
         });
         Some(Self { pressed, before })
     }
 
-    /// The next key; never, once the terminal is gone.
+    /// Waits for the next key press. Never completes once the terminal is closed.
     pub(super) async fn next(&mut self) -> char {
         match self.pressed.recv().await {
             Some(key) => char::from(key),
@@ -42,7 +42,7 @@ impl Keys {
 
 impl Drop for Keys {
     fn drop(&mut self) {
-        // Without a terminal there is nothing to put back.
+        // If the terminal is gone, there is nothing to restore.
         tcsetattr(io::stdin(), OptionalActions::Now, &self.before).ok();
     }
 }

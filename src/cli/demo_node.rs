@@ -1,4 +1,4 @@
-//! A host of the demo: an agent, and the server beside it if one is wanted; both on loopback.
+//! Runs one simulated host of the demo: an agent and, optionally, its local server, both on loopback.
 
 use std::{
     fs, io,
@@ -15,26 +15,27 @@ use tokio::process::{Child, Command};
 use super::error::DemoError;
 use crate::config::DEFAULT_GOSSIP_PORT;
 
-/// A server that the demo can put beside each agent.
+/// A kind of server that the demo can run with each agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Server {
-    /// `etcd`, which has to be installed
+    /// Run `etcd`, which must be installed
     Etcd,
 }
 
-/// Addresses of one host.
+/// The loopback addresses used by one demo host.
 #[derive(Debug, Clone, Copy)]
 struct Places {
     gossip: SocketAddr,
     http: SocketAddr,
-    /// Address of the server for its clients.
+    /// The server's client address.
     client: SocketAddr,
-    /// Address of the server for the other ones.
+    /// The server's peer address.
     peer: SocketAddr,
 }
 
 impl Places {
-    /// Places for `count` hosts: the default ports and every tenth after them if all are free, else any that are.
+    /// Picks addresses for `count` hosts. Uses the default ports, offset by 10 per host, if all are free; otherwise
+    /// uses ephemeral ports.
     fn find(count: u16) -> io::Result<Vec<Self>> {
         let local = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
         let of = |[gossip, http, client, peer]: [SocketAddr; 4]| Self { gossip, http, client, peer };
@@ -45,7 +46,7 @@ impl Places {
         if usual.iter().flatten().all(is_free) {
             return Ok(usual.into_iter().map(of).collect());
         }
-        // All are held until the last one is bound, so that none is given twice.
+        // Keep every listener open until the last is bound, so that no port is assigned twice.
         let held = (0..4 * count).map(|_| TcpListener::bind(local(0)));
         let held = held.collect::<io::Result<Vec<_>>>()?;
         let addrs = held.iter().map(TcpListener::local_addr).collect::<io::Result<Vec<_>>>()?;
@@ -53,7 +54,7 @@ impl Places {
     }
 }
 
-/// A process of the demo. It is killed when this is dropped.
+/// A child process of the demo, which is killed on drop.
 #[derive(Debug)]
 struct Process {
     child: Child,
@@ -67,33 +68,33 @@ impl Process {
         for variable in foreign.filter(|name| name.to_string_lossy().starts_with("CHRONIK_AGENT_")) {
             command.env_remove(variable);
         }
-        // In a process group of its own, or Ctrl-C would reach it before the demo.
+        // Use a separate process group, so that Ctrl-C reaches only the demo, which then stops the child.
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0).kill_on_drop(true);
         let child = command.spawn()?;
         let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
         Ok(Self { child, pid })
     }
 
-    /// The way it ended; `None` while it runs.
+    /// Describes the process's exit code or terminating signal, or returns `None` while it is running.
     fn end(&mut self) -> Option<String> {
         let status = self.child.try_wait().ok()??;
         let code = || format!("exit code {}", status.code().unwrap_or_default());
         Some(status.signal().map_or_else(code, |signal| format!("signal {signal}")))
     }
 
-    /// Asks it to end.
+    /// Sends SIGTERM to the process.
     fn ask_to_end(&self) {
-        // One that is gone already needs no signal.
+        // Ignore the error if the process has already exited.
         self.pid.map(|pid| kill_process(pid, Signal::TERM).ok());
     }
 }
 
-/// A host of the demo.
+/// A simulated host in the demo: an agent and its optional local server.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) name: String,
     places: Places,
-    /// Flags of its agent, the same at every start.
+    /// The agent's flags, which are reused on every restart.
     flags: Vec<String>,
     dir: PathBuf,
     server: Option<Server>,
@@ -102,7 +103,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Starts `count` hosts, each with its state and its log in a folder of `dir`.
+    /// Starts `count` hosts, each with its state and logs in a subdirectory of `dir`.
     pub(super) fn start_all(count: u16, server: Option<Server>, dir: &Path) -> Result<Vec<Self>, DemoError> {
         let folders = std::env::var_os("PATH").unwrap_or_default();
         if server.is_some() && !std::env::split_paths(&folders).any(|folder| folder.join("etcd").exists()) {
@@ -166,7 +167,7 @@ impl Node {
         Process::start(command, &dir.join("etcd.log")).map_err(DemoError::Start)
     }
 
-    /// Kills the host, as a failure of its power would, or brings it back with the disk that it had.
+    /// Kills a running host to simulate a power failure, or restarts a stopped host with its existing data.
     pub(super) fn toggle(&mut self) -> Result<(), DemoError> {
         if self.agent.end().is_none() {
             for process in self.processes() {
@@ -183,33 +184,33 @@ impl Node {
         std::iter::once(&mut self.agent).chain(&mut self.beside)
     }
 
-    /// The way its agent ended; `None` while it runs.
+    /// Describes how the host's agent exited, or returns `None` while it is running.
     pub(super) fn end(&mut self) -> Option<String> {
         self.agent.end()
     }
 
-    /// The address of its API.
+    /// Returns the address of the agent's API.
     pub(super) fn http(&self) -> SocketAddr {
         self.places.http
     }
 
-    /// The process of its agent.
+    /// Returns the agent's process id.
     pub(super) fn pid(&self) -> u32 {
         self.agent.child.id().unwrap_or_default()
     }
 
-    /// The last line that its agent wrote.
+    /// Returns the last line of the agent's log.
     pub(super) fn last_words(&self) -> String {
         let log = fs::read_to_string(self.dir.join("agent.log")).unwrap_or_default();
         log.lines().last().unwrap_or("none").to_owned()
     }
 
-    /// Tells it to end.
+    /// Sends SIGTERM to the host's agent and server.
     pub(super) fn ask_to_end(&mut self) {
         self.processes().for_each(|process| process.ask_to_end());
     }
 
-    /// Waits until all of it has ended.
+    /// Waits until the host's agent and server have exited.
     pub(super) async fn ended(&mut self) {
         for process in self.processes() {
             process.child.wait().await.ok();

@@ -1,4 +1,4 @@
-//! The demo's table: redrawn in place on a terminal, a line for each change elsewhere.
+//! Draws the demo's status table. On a terminal it is redrawn in place; otherwise each change is printed as a line.
 
 use std::{
     collections::BTreeMap,
@@ -7,45 +7,45 @@ use std::{
 
 use super::table;
 
-/// One line of the table: an agent.
+/// One row of the demo's table, describing one agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Row {
     pub(super) name: String,
-    /// The state of its process: it runs, is silent, or has ended.
+    /// The state of the agent's process: running, unresponsive or exited.
     pub(super) process: String,
-    /// Number of members it sees, by status.
+    /// The number of members that the agent sees, by status.
     pub(super) sees: String,
-    /// Its answer about the quorum.
+    /// The agent's view of the quorum.
     pub(super) quorum: String,
-    /// The state of the server beside it, or what that would be told.
+    /// The state of the agent's local server, or its bootstrap decision.
     pub(super) server: String,
 }
 
-/// The place where the table is drawn, and its last content.
+/// The demo's display, which remembers the rows it last drew.
 #[derive(Debug)]
 pub(super) struct Screen {
     on: Medium,
-    /// Lines below the table.
+    /// The usage hints shown below the table.
     hints: Vec<String>,
     drawn: BTreeMap<String, Row>,
 }
 
-/// Place to which rows are written.
+/// The kind of output that the demo writes to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Medium {
-    /// A terminal, on which rows can be drawn over.
+    /// A terminal, on which rows can be redrawn in place.
     Terminal,
     /// A pipe or a file.
     Pipe,
 }
 
 impl Screen {
-    /// A screen that draws over its last rows on a terminal, and else adds new ones.
+    /// Creates a screen that redraws in place on a terminal, and appends lines otherwise.
     pub(super) fn new(on: Medium, hints: Vec<String>) -> Self {
         Self { on, hints, drawn: BTreeMap::new() }
     }
 
-    /// Shows `rows`, if they differ from what is shown.
+    /// Draws `rows` if they have changed since the last call.
     pub(super) fn draw(&mut self, out: &mut dyn Write, rows: &[Row]) -> io::Result<()> {
         let changed: Vec<&Row> = rows.iter().filter(|row| self.drawn.get(&row.name) != Some(row)).collect();
         if changed.is_empty() {
@@ -53,13 +53,13 @@ impl Screen {
         }
         if self.on == Medium::Terminal {
             if !self.drawn.is_empty() {
-                // Up to the heading of the last drawing, and clear what is below.
+                // Move the cursor up to the previous heading and clear everything below it.
                 write!(out, "\x1b[{}A\x1b[J", rows.len() + 1 + self.hints.len())?;
             }
             let heading = ["NODE", "AGENT", "SEES", "QUORUM", "SERVER"].map(str::to_owned);
             let rows = rows.iter().map(cells);
             let rows: Vec<Vec<String>> = std::iter::once(heading.to_vec()).chain(rows).collect();
-            // Without line wrap: in a narrow window a row must stay one line, or the next drawing goes up too little.
+            // Disable line wrapping: a wrapped row would make the next redraw move up too few lines.
             write!(out, "\x1b[?7l")?;
             table::write(out, &rows)?;
             self.hints.iter().try_for_each(|hint| writeln!(out, "{hint}"))?;

@@ -1,4 +1,4 @@
-//! `discover`: asks one provider once, without an agent.
+//! Implements `discover`, which queries one seed provider once, without an agent.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ use crate::{
     config::DEFAULT_GOSSIP_PORT,
 };
 
-/// The keys of a spec, in short; `providers/README.md` explains them.
+/// The help text that summarises the provider spec syntax. `providers/README.md` has the details.
 const KEYS: &str = "\
 Specs:
   HOST[:PORT],…                       a list of addresses, short for provider=static addrs=…
@@ -36,14 +36,14 @@ An error begins with whose fault it is: a name server, a file, a variable, STS, 
 #[derive(Debug, Args)]
 #[command(after_help = KEYS)]
 pub struct DiscoverArgs {
-    /// As for --retry-join: `provider=NAME key=value…`, or a list of addresses
+    /// Provider spec (`provider=NAME key=value…`) or list of addresses, as for --retry-join
     spec: String,
-    /// How to show the answer [default: a table on a terminal, else one line an address without a heading]
+    /// Output format [default: a table on a terminal, otherwise one address per line with no header]
     #[arg(long, value_enum)]
     format: Option<Format>,
 }
 
-/// A provider's answer, as JSON.
+/// The JSON output of `discover`.
 #[derive(Serialize)]
 struct Answer {
     provider: &'static str,
@@ -52,7 +52,7 @@ struct Answer {
     took_s: f64,
     valid_for_s: Option<f64>,
     warnings: Vec<String>,
-    /// Left out by providers that know no instances.
+    /// The cloud instance behind each address; omitted if the provider has no instance details.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     instances: BTreeMap<SocketAddr, Instance>,
 }

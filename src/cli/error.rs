@@ -1,4 +1,4 @@
-//! Errors of the commands.
+//! Defines the error types of the CLI commands.
 
 use std::{ffi::OsString, io, path::PathBuf};
 
@@ -9,44 +9,44 @@ use crate::{
     wire::KeyError,
 };
 
-/// Reason for which a command could not do its work.
+/// An error that stops a CLI command.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
-    /// An agent that did not answer as it should.
+    /// A request to the agent failed.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// The token for the agent's API.
+    /// The API token could not be loaded.
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// The spec of `discover`.
+    /// The provider spec given to `discover` is invalid.
     #[error("{0}")]
     Spec(#[from] chronik_providers::SpecError),
-    /// The demo's agents.
+    /// The demo could not run.
     #[error(transparent)]
     Demo(#[from] DemoError),
-    /// The command of `exec`.
+    /// `exec` could not start the server.
     #[error(transparent)]
     Exec(#[from] ExecError),
-    /// The file with the key to install.
+    /// The key file given to `keys install` is unreadable or invalid.
     #[error("{}: {error}", file.display())]
     Key {
-        /// The file.
+        /// The path of the key file.
         file: PathBuf,
-        /// The mistake in it.
+        /// The problem with the key file.
         error: KeyFault,
     },
-    /// The file with a proof, or with ids.
+    /// The certificate file or id list given to `bootstrap verify` is unreadable or invalid.
     #[error("{}: {error}", file.display())]
     Proof {
-        /// The file.
+        /// The path of the input file.
         file: PathBuf,
-        /// The mistake in it.
+        /// The problem with the input file.
         error: ProofFault,
     },
-    /// The command whose manual page is wanted.
+    /// `man` was given an unknown command.
     #[error("there is no command `{0}`: `chronik-agent --help` lists those that there are")]
     NoCommand(String),
-    /// The template of `members`.
+    /// The template given to `members` could not be rendered.
     #[error("{0}")]
     Template(String),
     /// Standard output is closed or full.
@@ -54,103 +54,103 @@ pub enum CliError {
     Output(#[from] io::Error),
 }
 
-/// Reason for which a file proves nothing.
+/// An error in an input file of `bootstrap verify`.
 #[derive(Debug, thiserror::Error)]
 pub enum ProofFault {
-    /// The system's words.
+    /// The file could not be read.
     #[error("cannot read it: {0}")]
     File(io::Error),
-    /// It is no JSON.
+    /// The file is not valid JSON.
     #[error("it is no JSON ({0}): give the answer of `chronik-agent bootstrap --format json`")]
     Json(serde_json::Error),
-    /// It holds no certificate.
+    /// The file contains no certificate.
     #[error(
         "there is no `certificate` in it: nothing is bootstrapped there, or its cluster was adopted; give the answer of `chronik-agent bootstrap --format json` of an agent that knows the cluster"
     )]
     Missing,
-    /// The certificate is not what it says.
+    /// The certificate is malformed or fails verification.
     #[error("NOT PROVEN: {0}; do not trust where it comes from")]
     NotProven(serde_json::Error),
-    /// A line is no id.
+    /// A line of the id list contains an invalid node id.
     #[error("line {line}: {error}")]
     Id {
-        /// Its number.
+        /// The line number.
         line: usize,
-        /// The rule that it breaks.
+        /// The reason why the id is invalid.
         error: crate::node::InvalidName,
     },
 }
 
-/// Reason for which the demo cannot run.
+/// An error that stops the demo.
 #[derive(Debug, thiserror::Error)]
 pub enum DemoError {
-    /// Its directory cannot be written to.
+    /// The demo's temporary directory is not writable.
     #[error("cannot write to {path}: {error}: TMPDIR names another place")]
     Directory {
-        /// The path.
+        /// The path of the directory.
         path: String,
-        /// The system's words.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// It finds no free ports.
+    /// No free loopback ports were found.
     #[error("no free ports on 127.0.0.1: {0}")]
     Ports(io::Error),
-    /// The server that is to stand beside each agent is not there.
+    /// The requested server's executable is not on `PATH`.
     #[error("there is no `{0}` in any folder of PATH: install it, or leave out --server")]
     NoServer(&'static str),
-    /// Its agents cannot be started.
+    /// An agent process could not be started.
     #[error("cannot start an agent: {0}")]
     Start(io::Error),
-    /// All of them ended by themselves.
+    /// All agents exited unexpectedly. Holds the last log line of the first agent.
     #[error("all agents have ended; the last words of the first: {0}")]
     AllEnded(String),
 }
 
-/// Reason for which `exec` cannot start its command.
+/// An error that prevents `exec` from starting the server.
 #[derive(Debug, thiserror::Error)]
 pub enum ExecError {
-    /// A text cannot be filled.
+    /// A template could not be rendered.
     #[error(transparent)]
     Template(#[from] TemplateError),
-    /// A template has no place for its file, or a place has no template.
+    /// The flags or the server's configuration are invalid, such as a template without an `--output`.
     #[error("{0}")]
     Usage(&'static str),
-    /// The data of the server does not read.
+    /// The server's data could not be read.
     #[error(transparent)]
     Data(#[from] DataError),
-    /// The file with the server's secret is of no use.
+    /// The file containing the server's admin credential is unreadable or invalid.
     #[error(transparent)]
     Secret(#[from] AskError),
     /// A file cannot be read or written.
     #[error("{what} {}: {error}", path.display())]
     File {
-        /// The act that failed.
+        /// A description of the failed operation, such as `cannot read`.
         what: &'static str,
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// The system's words.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// The system does not start it.
+    /// The operating system could not execute the command.
     #[error("cannot start {command:?}: {error}")]
     Start {
-        /// Its name.
+        /// The program name.
         command: OsString,
-        /// The system's words.
+        /// The underlying I/O error.
         error: io::Error,
     },
 }
 
-/// Reason for which a file holds no key to install. Never shows its content.
+/// An error in the key file given to `keys install`. The message never includes the file's content.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFault {
-    /// It cannot be read.
+    /// The file could not be read.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// It is no key.
+    /// The file does not contain a valid key.
     #[error(transparent)]
     Keys(#[from] KeyError),
-    /// There are several.
+    /// The file contains this many keys instead of one.
     #[error("there are {0} keys in it: give a file with the one to install")]
     Several(usize),
 }

@@ -1,4 +1,5 @@
-//! `exec`: waits for the decision, fills a command from it, and becomes that command.
+//! Implements `exec`, which waits for the bootstrap decision, renders the server's command from it, and replaces the
+//! process with that command.
 
 mod chronik_data;
 
@@ -34,14 +35,16 @@ use crate::{
 
 pub use super::error::ExecError;
 
-/// Interval at which the agent is told that the server is blank and waits: it counts as seen for three seconds.
+/// The interval at which a waiting server's state is reported to the agent. Each report that the server has no data
+/// stays fresh for three seconds.
 const ATTEST_EVERY: Duration = Duration::from_secs(1);
 
-/// Time after its start in which an agent hears from the others what they have decided without it; on a busy host it takes two seconds.
+/// The time allowed for a newly started agent to learn what the others decided in its absence. This takes two seconds
+/// on a busy host.
 const HEARS_WITHIN: Duration = Duration::from_secs(5);
 const HEARS_EVERY: Duration = Duration::from_millis(500);
 
-/// A known server is never started without a check of its data.
+/// The error for starting a supported server without a known data directory, which would skip the check of its data.
 const NO_DATA_DIR: ExecError = ExecError::Usage(
     "exec does not start this server without knowing its data directory: name it with --attest DIR",
 );
@@ -51,24 +54,27 @@ const NO_DATA_DIR: ExecError = ExecError::Usage(
 pub struct ExecArgs {
     #[command(flatten)]
     at: At,
-    /// What to wait for, as for `wait`
+    /// Condition to wait for; see `wait --help`
     #[arg(
         long = "for",
         default_value = "bootstrap",
         value_name = "joined|members=N|quorum|bootstrap|established"
     )]
     what: Condition,
-    /// How long to wait [default: for ever]
+    /// How long to wait [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     timeout: Option<Duration>,
     #[command(flatten)]
     configuration: Configuration,
-    /// The server's data directory: tells the agent first whether it holds data, and who the server is, by its own data
-    /// where the agent has --server, else by an id that is kept there in `.chronik-server-id` [default: what the command
-    /// itself says with --data-dir or data_dir; for etcd also ETCD_DATA_DIR or its --config-file]
+    /// The server's data directory [default: the command's --data-dir or data_dir; for etcd also ETCD_DATA_DIR or its
+    /// --config-file]
+    ///
+    /// Before starting the server, exec reports to the agent the server's id and whether this directory has data. The
+    /// id is read from the server's own data if the agent's --server driver supports that; otherwise it is stored in
+    /// `.chronik-server-id` in this directory.
     #[arg(long, value_name = "DIR")]
     attest: Option<PathBuf>,
-    /// The command to become; `{{ }}` in its arguments and in the environment is filled from the decision
+    /// Command to run; `{{ }}` templates in its arguments and environment are rendered from the decision
     #[arg(last = true, required = true, value_name = "CMD")]
     command: Vec<OsString>,
 }
@@ -102,10 +108,10 @@ pub(super) async fn run(mut args: ExecArgs, output: &mut Output<'_>) -> Result<O
     Err(ExecError::Start { command: command.get_program().to_owned(), error }.into())
 }
 
-/// The command to become; or how this one ends instead.
+/// The server command to execute, or the outcome with which `exec` exits instead.
 type Started = Result<Command, Outcome>;
 
-/// Waits for a condition that does not depend on the server.
+/// Waits for a condition that does not depend on the local server's data, then prepares the command.
 async fn start_at_once(
     client: &Client,
     args: &ExecArgs,
@@ -147,8 +153,8 @@ async fn start_unattested(
     Ok(Ok(prepare(client, &decision, None, args, waiting).await?))
 }
 
-/// Waits for the decision beside a data directory, by what is in it at each moment, and tells the agent that the server begins
-/// immediately before it does. If anything has changed by then, it waits on.
+/// Waits for the decision while repeatedly reporting the state of the data directory `dir`. Reports the server's start
+/// to the agent immediately before it happens, and keeps waiting if the decision no longer allows a start.
 async fn start_beside(
     client: &Client,
     dir: &Path,
@@ -159,7 +165,8 @@ async fn start_beside(
     let mut found = beside.look()?;
     report(client, &found, false, waiting).await?;
     loop {
-        // The agent is told again and again that the server is blank and waits, so that others may see it.
+        // Wake up regularly to repeat the report, so that other agents can see that the server has no data and is
+        // waiting.
         let limit = waiting.left().unwrap_or(ATTEST_EVERY).min(ATTEST_EVERY);
         let waited =
             args.what.wait(client, &Asker::Starter(Some(found.server_id)), Some(limit), waiting).await?;
@@ -188,7 +195,7 @@ async fn start_beside(
             if is_same(&decision, &last) {
                 return Ok(Ok(command));
             }
-            // It is noted that the server has begun, so that it does, by what it was told last.
+            // The decision changed, but the agent has already recorded the start, so start with the latest decision.
             if is_told(&last) {
                 return Ok(Ok(prepare(client, &last, data(&begins), args, waiting).await?));
             }
@@ -196,8 +203,8 @@ async fn start_beside(
     }
 }
 
-/// True if the agent may not know yet that this server was removed, or where the others are, and that matters to it. It is over in
-/// time, whatever the clock does.
+/// Returns true if the start should be delayed because the agent has only just started. It may not know yet that this
+/// server was removed or that peer addresses have changed. The delay is bounded even if the wall clock jumps.
 async fn is_to_hear(
     client: &Client,
     beside: &DataDir,
@@ -214,7 +221,7 @@ async fn is_to_hear(
     Ok(beside.takes_place_itself() || !has_moved()?.is_empty())
 }
 
-/// The endpoints of all voters and of this server, by their numbers.
+/// Returns the endpoints of all voters and of the local server, keyed by ordinal.
 fn endpoints(decision: &Value, node: &Value) -> BTreeMap<u16, Endpoints> {
     let voters = decision["voters"].as_array().into_iter().flatten();
     let voters = voters.map(|voter| (&voter["ordinal"], &voter["endpoints"]));
@@ -224,12 +231,13 @@ fn endpoints(decision: &Value, node: &Value) -> BTreeMap<u16, Endpoints> {
     all.filter_map(read).collect()
 }
 
-/// True if a server may be started by this decision.
+/// Returns true if the decision allows the server to start.
 fn is_told(decision: &Value) -> bool {
     matches!(decision["decision"].as_str(), Some("bootstrap" | "resume" | "join"))
 }
 
-/// The endpoints of the servers that are there before this one: the founders with a lower number, or those that it joins.
+/// Returns the endpoints of the servers that precede this one: founders with a lower ordinal during bootstrap, and
+/// otherwise the existing members.
 fn earlier(decision: &Value) -> Vec<Endpoints> {
     let is_founded = decision["decision"] != "bootstrap";
     let group = ["members", "voters"].iter().find_map(|field| decision[*field].as_array());
@@ -240,14 +248,14 @@ fn earlier(decision: &Value) -> Vec<Endpoints> {
     endpoints.filter_map(|endpoints| Endpoints::deserialize(endpoints).ok()).collect()
 }
 
-/// True if both answers tell a server the same.
+/// Returns true if two responses have the same decision, cluster and membership.
 fn is_same(one: &Value, other: &Value) -> bool {
     ["decision", "cluster_id", "me", "founders", "voters", "members"]
         .iter()
         .all(|field| one.get(field) == other.get(field))
 }
 
-/// Reports the server to the agent; returns the decision for it.
+/// Reports the local server's state to the agent and returns its decision.
 async fn report(
     client: &Client,
     found: &Found,
@@ -267,7 +275,8 @@ async fn report(
     Ok(waiting.insist(async || client.put("/v1/server?launcher=true", &request).await).await?)
 }
 
-/// Fills everything that the server is told from a decision; one that holds `data` keeps its files.
+/// Renders the server's command and configuration files from the decision. `data` is set if the server has data, in
+/// which case the files that it maintains are kept and only their peer addresses are updated.
 async fn prepare(
     client: &Client,
     decision: &Value,
@@ -288,7 +297,8 @@ async fn prepare(
     Ok(command)
 }
 
-/// Takes template and driver from the server that the agent stands beside, where the command does not say otherwise.
+/// Selects the driver and default templates from the agent's `--server` setting, and returns the data directory to
+/// inspect. Templates given on the command line take precedence.
 async fn follow_server(
     client: &Client,
     dir: &Path,
@@ -296,7 +306,7 @@ async fn follow_server(
     waiting: &mut Waiting<'_, '_>,
 ) -> Result<DataDir, CliError> {
     let info: api::Info = waiting.insist(async || client.read_now("/v1/info").await).await?;
-    // A kind that only a later version knows is none here.
+    // Treat a server kind that only a newer agent knows as having no driver.
     let server = info.config.server.and_then(|server| server.parse::<ServerFlag>().ok());
     let tls = TlsFiles {
         ca: info.config.server_ca_file.map(PathBuf::from),
@@ -318,7 +328,7 @@ async fn follow_server(
             let log_dir = args.configuration.log_dir(&args.command, words)?;
             Ok(DataDir::driven(driver, DataPlace { dir: dir.to_owned(), log_dir }, info.id))
         }
-        // A file of ours has to keep what the data of other kinds does not say.
+        // No driver can read this server's identity from its data, so `exec` stores it in its own file.
         (driver, _) => {
             let name = info.config.node_name.to_string();
             Ok(DataDir::plain(driver, dir, &args.configuration.written(dir), &name)?)
@@ -326,7 +336,7 @@ async fn follow_server(
     }
 }
 
-/// Says why nothing is started, if the condition will not be met in time.
+/// Prints the reason and returns the exit outcome if the wait ended in a conflict or the overall timeout expired.
 fn unmet(waited: &Waited, waiting: &mut Waiting<'_, '_>) -> Result<Option<Outcome>, CliError> {
     match waited {
         Waited::Conflict(why) => Ok(Some(conflict(why, waiting)?)),

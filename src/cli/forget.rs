@@ -1,4 +1,4 @@
-//! `forget`: takes a failed or left member out of every view.
+//! Implements `forget`, which removes a failed or left member from the agents' member lists.
 
 use clap::Args;
 
@@ -17,10 +17,10 @@ use crate::{api, node::NodeId};
 pub struct ForgetArgs {
     #[command(flatten)]
     at: At,
-    /// The member, by its id or its name; of several of one name all that are no more
+    /// Id or name of the member; if several share the name, all failed or left ones are removed
     #[arg(value_name = "NODE")]
     node: String,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
 }
@@ -62,19 +62,20 @@ pub(super) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Out
     Ok(Outcome::Done)
 }
 
-/// The members that are meant, with words for each, or the reason for which nobody knows which those are.
+/// Resolves an id or name to the members to forget, each with a display label. The inner error explains an unknown or
+/// ambiguous name.
 async fn find(client: &Client, node: &str) -> Result<Result<Vec<(NodeId, String)>, String>, CliError> {
     let members: api::Members = client.read_now("/v1/members").await?;
     let id = node.parse().ok().map(|id| api::former_id::resolve(&members, id));
     let is_meant = |member: &&api::Member| member.name.as_str() == node || Some(member.id) == id;
     let meant: Vec<&api::Member> = members.members.iter().filter(is_meant).collect();
-    // Hosts that are built anew keep their names: all are meant that were before the living one.
+    // Rebuilt hosts keep their names, so select all failed or left predecessors of the live member.
     let over: Vec<&api::Member> = meant.iter().copied().filter(|member| !member.status.is_active()).collect();
     let named = |member: &&api::Member| (member.id, format!("{} ({})", member.name, member.id));
     Ok(match (meant.as_slice(), node.parse::<NodeId>()) {
         ([one], _) => Ok(vec![named(one)]),
         ([_, _, ..], _) if !over.is_empty() => Ok(over.iter().map(named).collect()),
-        // One that is no member may still be known by what its server has reported.
+        // A node that is no longer a member may still be known through its server's reports.
         ([], Ok(id)) => Ok(vec![(id, id.to_string())]),
         ([], Err(_)) => {
             Err(format!("no member is called {node:?}: `chronik-agent members` lists their names and ids"))

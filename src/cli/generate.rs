@@ -1,4 +1,4 @@
-//! `completions` and `man`: made from the definitions of the flags.
+//! Implements `completions` and `man`, which generate their output from the flag definitions.
 
 use std::io;
 
@@ -18,11 +18,11 @@ use crate::config::{FLAGS, words};
 /// The flags of `completions`.
 #[derive(Debug, Args)]
 pub struct CompletionsArgs {
-    /// The shell
+    /// Shell to generate completions for
     shell: clap_complete::Shell,
 }
 
-/// Prints the completions of the program, with the values of flags that take one of a few.
+/// Prints a shell completion script, including the possible values of enumerated flags.
 pub(super) fn completions(
     args: &CompletionsArgs,
     mut program: Command,
@@ -42,7 +42,7 @@ pub(super) fn completions(
 /// The flags of `man`.
 #[derive(Debug, Args)]
 pub struct ManArgs {
-    /// The page of this subcommand
+    /// Subcommand whose page to print [default: the main page]
     command: Option<String>,
 }
 
@@ -67,7 +67,7 @@ pub(super) fn man(args: ManArgs, mut program: Command, output: &mut Output<'_>) 
     Ok(Outcome::Done)
 }
 
-/// The files that an agent reads and writes.
+/// The FILES section of the manual: the files that an agent reads and writes.
 const FILES: &[(&str, &str)] = &[
     ("/etc/chronik-agent.toml", "the configuration that the unit of systemd names by --config"),
     ("/var/lib/chronik-agent/node.json", "key, votes and memory of this node: never copied, never restored"),
@@ -75,13 +75,13 @@ const FILES: &[(&str, &str)] = &[
     ("$XDG_STATE_HOME/chronik-agent/", "the same for whoever is not root; --state-dir names another place"),
 ];
 
-/// The variables that a command reads.
+/// The ENVIRONMENT section of a subcommand's manual page.
 const VARIABLES: &[(&str, &str)] = &[
     ("CHRONIK_AGENT_HTTP", "where the agent's API is"),
     ("CHRONIK_AGENT_HTTP_TOKEN_FILE", "the file with its token"),
 ];
 
-/// The sections that the definitions of flags do not have.
+/// Writes the manual sections that clap does not generate: environment, files, exit status and examples.
 fn sections(name: &str, out: &mut dyn io::Write) -> io::Result<()> {
     let owned = |rows: &[(&str, &str)]| -> Vec<(String, String)> {
         rows.iter().map(|(term, meaning)| ((*term).to_owned(), (*meaning).to_owned())).collect()

@@ -1,10 +1,10 @@
-//! The text of `--help` and the manual: the commands in groups, and examples of each.
+//! Provides the command groups, examples and exit codes shown in `--help` and the manual.
 
 use std::fmt::Write as _;
 
 use clap::Command;
 
-/// The commands by what they are for.
+/// The subcommands, grouped by purpose for `--help`.
 const GROUPS: &[(&str, &[&str])] = &[
     (
         "Look",
@@ -27,7 +27,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("When something is wrong", &["debug"]),
 ];
 
-/// Examples by command, each with its meaning; the empty name is the agent itself.
+/// Usage examples as (subcommand, arguments, explanation). An empty subcommand means the agent itself.
 pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
     (
         "",
@@ -77,14 +77,14 @@ pub(super) const EXIT_CODES: &[(u8, &str)] = &[
 
 const WRITING: &str = "writing to a text cannot fail";
 
-/// The program with its commands in groups, and examples behind the help of each.
+/// Returns `program` with its subcommands grouped in the help text and examples appended to each subcommand's help.
 pub(super) fn grouped(mut program: Command) -> Command {
     let mut text = String::new();
     for (group, names) in GROUPS {
         writeln!(text, "\n{group}:").expect(WRITING);
         for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-            // The rest stands in the help of the command.
+            // List only the first clause. The subcommand's own help shows the rest.
             let about = about.split([';', ':']).next().unwrap_or_default();
             writeln!(text, "  {:<13} {about}", command.get_name()).expect(WRITING);
         }
@@ -120,7 +120,7 @@ mod tests {
         there.sort_unstable();
         assert_eq!(grouped, there);
         for (name, example, _) in EXAMPLES {
-            // A word in quotes is the last one.
+            // A quoted argument is always the last one.
             let (plain, quoted) = example.split_once('\'').unwrap_or((example, ""));
             let quoted = quoted.strip_suffix('\'');
             let words = ["chronik-agent"].into_iter().chain(plain.split_whitespace()).chain(quoted);

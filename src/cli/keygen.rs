@@ -1,4 +1,4 @@
-//! `keygen`: a new key for the file of `--encrypt-key-file`.
+//! Implements `keygen`, which generates a gossip encryption key for `--encrypt-key-file`.
 
 use rand::Rng as _;
 use zeroize::Zeroizing;

@@ -1,4 +1,4 @@
-//! `keys`: the keyrings of all members.
+//! Implements `keys`, which lists and changes the gossip encryption keys of all members.
 
 use std::{
     io,
@@ -32,35 +32,41 @@ pub struct KeysArgs {
     what: What,
 }
 
-/// A task for the keyrings.
+/// The subcommands of `keys`.
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Shows the keys of every member, by their ids
+    /// List the ids of every member's keys
     List {
         #[command(flatten)]
         at: At,
     },
-    /// Has every member understand one more key; it is not sent with yet
+    /// Install a new key on every member
+    ///
+    /// Members accept gossip encrypted with the new key, but do not encrypt with it until you run `keys use`.
     Install {
         #[command(flatten)]
         at: At,
-        /// The file with the key, as `keygen` prints it; - for standard input
+        /// File containing the key, as printed by `keygen`, or - for standard input
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Has every member send with this key, which all must have
+    /// Make every member encrypt with this key
+    ///
+    /// The key must already be installed on all members.
     Use {
         #[command(flatten)]
         at: At,
-        /// The key's id, as `keys list` shows it
+        /// Id of the key, as shown by `keys list`
         #[arg(value_name = "ID")]
         id: String,
     },
-    /// Has every member forget this key; members that have no other are shut out
+    /// Remove a key from every member
+    ///
+    /// Members that have no other key are locked out of the cluster.
     Remove {
         #[command(flatten)]
         at: At,
-        /// The key's id, as `keys list` shows it
+        /// Id of the key, as shown by `keys list`
         #[arg(value_name = "ID")]
         id: String,
     },

@@ -1,4 +1,4 @@
-//! `members`: the members, as a table, as lines, as JSON or filled into a template.
+//! Implements `members`, which lists the members as a table, tab-separated lines, JSON or a custom template.
 
 use std::{io, ops::Range};
 
@@ -28,37 +28,37 @@ use crate::{
 pub struct MembersArgs {
     #[command(flatten)]
     view: View,
-    /// How to show the answer [default: a table on a terminal, else one line a member without a heading]
+    /// Output format [default: a table on a terminal, otherwise one member per line with no header]
     #[arg(long, value_enum)]
     format: Option<Shape>,
-    /// With `--format template`: one line a member, filled from its fields as the API names them
+    /// Template for `--format template`, rendered once per member with the API's field names as variables
     #[arg(long, value_name = "TEXT", required_if_eq("format", "template"))]
     template: Option<String>,
-    /// Only members of this status; repeatable
+    /// Show only members with this status; repeatable
     #[arg(long, value_parser = choice::<MemberStatus>())]
     status: Vec<MemberStatus>,
-    /// Only members of this role; repeatable
+    /// Show only members with this role; repeatable
     #[arg(long, value_parser = choice::<Role>())]
     role: Vec<Role>,
-    /// Only members with this tag; repeatable, and then all must match
+    /// Show only members with this tag; repeatable, and all tags must match
     #[arg(long, value_name = "KEY=VALUE")]
     tag: Vec<String>,
 }
 
-/// The form of the answer.
+/// The output format of `members`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Shape {
-    /// As the API gives them.
+    /// The API's JSON response.
     Json,
-    /// For people.
+    /// A human-readable table.
     Table,
-    /// The same with endpoints, tags and ids.
+    /// A table that also shows endpoints, tags and ids.
     Wide,
-    /// By `--template`, such as '{{ name }} {{ addr }} {{ endpoints.raft }}'.
+    /// One line per member from `--template`, such as '{{ name }} {{ addr }} {{ endpoints.raft }}'.
     Template,
 }
 
-/// A parser of one of a closed set of values; the help text lists them with their meanings.
+/// Returns a clap parser for the values of an enum, which lists each value with its meaning in the help text.
 fn choice<T: Choice + Send + Sync>() -> impl TypedValueParser<Value = T> {
     let words = T::ALL.iter().map(|value| PossibleValue::new(value.word()).help(value.meaning()));
     PossibleValuesParser::new(words)
@@ -94,7 +94,7 @@ pub(super) async fn run(args: MembersArgs, output: &mut Output<'_>) -> Result<Ou
     args.view.run(&path, format, output, show).await
 }
 
-/// A table that fits 80 columns, with all columns where the terminal has room for them.
+/// Prints the member table to fit 80 columns, or with all columns if the terminal is wide enough.
 fn narrow(members: &[VersionedMember], output: &mut Output<'_>) -> io::Result<()> {
     if members.is_empty() {
         return writeln!(output.out, "No member matches.");
@@ -111,8 +111,8 @@ fn narrow(members: &[VersionedMember], output: &mut Output<'_>) -> io::Result<()
     writeln!(output.out, "\n* this agent. Ids, endpoints and tags: --format wide")
 }
 
-/// Fills the template once a member. A name that a member does not have is an error, because an empty word in a script
-/// does harm.
+/// Renders the template once per member. An undefined field is an error, because an empty value could make a script
+/// misbehave.
 fn fill(template: &str, members: &[VersionedMember]) -> Result<Vec<String>, String> {
     let mut environment = minijinja::Environment::new();
     environment.set_undefined_behavior(minijinja::UndefinedBehavior::Strict);
@@ -137,7 +137,7 @@ fn wide(members: &[VersionedMember]) -> Vec<Vec<String>> {
     std::iter::once(heading.to_vec()).chain(members.iter().map(row)).collect()
 }
 
-/// The status, and everything that is wrong beside it.
+/// Formats a member's status followed by any problems, such as `alive, degraded`.
 fn status(member: &api::Member) -> String {
     let is_active = matches!(member.status, MemberStatus::Alive | MemberStatus::Suspect);
     let troubles = [
@@ -150,7 +150,7 @@ fn status(member: &api::Member) -> String {
     member.status.to_string() + &troubles.collect::<String>()
 }
 
-/// The cells for scripts. New ones go last.
+/// Returns the columns of the tab-separated output. Scripts depend on the order, so add new columns last.
 fn row(VersionedMember { member, version }: &VersionedMember) -> [String; 9] {
     let endpoints = member.endpoints.iter().map(|(name, addr)| format!("{name}={addr}"));
     let tags = member.tags.iter().map(|(key, value)| format!("{key}={value}"));

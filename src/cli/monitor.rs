@@ -1,4 +1,4 @@
-//! `monitor`: the events of the agent as they come.
+//! Implements `monitor`, which streams the agent's events.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const PATH: &str = "/v1/notices";
 pub struct MonitorArgs {
     #[command(flatten)]
     at: At,
-    /// Begin with the events of this time, such as 10m, as far as the agent still knows them [default: those to come]
+    /// First show past events from this period, such as 10m, if the agent still has them [default: new events only]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     since: Option<Duration>,
 }
@@ -38,7 +38,7 @@ pub(super) async fn run(args: &MonitorArgs, output: &mut Output<'_>) -> Result<O
     let mut since = args.since;
     loop {
         let Notices { index, notices } = client.read(PATH, &answer)?;
-        // An agent that was started anew begins again with 1.
+        // A restarted agent numbers its events from 1 again.
         last = if index < last { 0 } else { last };
         let is_old = |notice: &Notice| since.is_some_and(|since| age::since(notice.at) > since);
         for notice in notices.iter().filter(|notice| notice.number > last && !is_old(notice)) {

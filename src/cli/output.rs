@@ -1,41 +1,41 @@
-//! The output of a command, and its outcome.
+//! Defines a command's output streams, output format and outcome.
 
 use std::io::Write;
 
 use clap::ValueEnum;
 
-/// The end of a command that could do its work.
+/// The outcome of a command that ran without error, which determines the exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// Done.
+    /// The command succeeded.
     Done,
-    /// Asked, and the answer is no.
+    /// The command ran, but the check failed or the change was declined.
     Failed,
     /// Nothing matched.
     NothingMatched,
-    /// The time was over before the condition was met.
+    /// The timeout expired before the condition was met.
     TimedOut,
     /// A provider failed.
     ProviderFailed,
-    /// Somebody stopped it while it waited.
+    /// A signal interrupted the command while it was waiting.
     Stopped,
 }
 
 /// The streams that a command writes to.
 pub struct Output<'a> {
-    /// Answers.
+    /// Standard output, for results.
     pub out: &'a mut dyn Write,
-    /// Remarks.
+    /// Standard error, for progress messages and warnings.
     pub err: &'a mut dyn Write,
-    /// True if a person reads the answers.
+    /// True if standard output is a terminal.
     pub terminal: bool,
 }
 
-/// The form of an answer.
+/// The output format of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// As the API gives it.
+    /// The API's JSON response.
     Json,
-    /// For people.
+    /// A human-readable table.
     Table,
 }

@@ -1,4 +1,5 @@
-//! `bootstrap override`: an operator's founding, which each of its founders accepts.
+//! Implements `bootstrap override`, with which an operator chooses a new cluster's founders. Every founder must accept
+//! the override.
 
 use std::collections::BTreeSet;
 
@@ -25,13 +26,13 @@ use crate::{
 pub(super) struct OverrideArgs {
     #[command(flatten)]
     at: At,
-    /// The ids of the founders, as `members` lists them
+    /// Node ids of the founders, as listed by `members`
     #[arg(long, required = true, value_delimiter = ',', value_name = "ID,…")]
     founders: Vec<NodeId>,
-    /// Bootstrap beside an established cluster, or where a server has begun
+    /// Bootstrap even if a cluster is already established or a server has already been started
     #[arg(long)]
     i_will_lose_data: bool,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
 }
@@ -76,7 +77,8 @@ pub(super) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
     end_override(&say_override(&client, &args).await?, output)
 }
 
-/// Words on the clusters that an override ends: all that are known here, and those that others have named.
+/// Returns a phrase that lists the clusters an override replaces: those known to this agent, and those that founders
+/// reported in `news`.
 fn ended(known: &Bootstrap, news: &[ClusterId]) -> String {
     let overrides = known.words.overrides.iter().map(|offer| offer.cluster_id);
     let clusters = known.cluster_id.into_iter().chain(known.clusters.iter().flatten().copied());

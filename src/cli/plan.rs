@@ -1,4 +1,4 @@
-//! The output of `--check`: the configuration as it would be used.
+//! Formats the effective configuration for `--check`.
 
 use crate::{
     advertise::{AdvertiseError, Advertised},
@@ -8,7 +8,7 @@ use crate::{
     key_file,
 };
 
-/// Describes what the agent would do, a line each; no secret is among them.
+/// Describes what the agent would do with this configuration, one setting per line and without secrets.
 pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) -> String {
     let list = |items: Vec<String>| {
         if items.is_empty() { "none".to_owned() } else { items.join(", ") }
@@ -49,7 +49,7 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
     rows.collect()
 }
 
-/// The file of the API's token, and the requests that need it.
+/// Describes the API token file and which requests require the token.
 fn http_token(config: &Config) -> String {
     match &config.http_token_file {
         Some(path) => format!("in {}: needed for changes, and from other hosts for all", path.display()),
@@ -57,7 +57,7 @@ fn http_token(config: &Config) -> String {
     }
 }
 
-/// The keys, or why they cannot be used.
+/// Lists the ids of the gossip encryption keys, or explains why they cannot be loaded.
 fn encryption(config: &Config) -> String {
     match &config.encrypt_key_file {
         None => "none: everybody who reaches the gossip port can join".to_owned(),
@@ -71,7 +71,7 @@ fn encryption(config: &Config) -> String {
     }
 }
 
-/// The time at which this agent bootstraps a cluster, and its partners in that.
+/// Describes when, and with which servers, this agent would bootstrap a cluster.
 fn founding(config: &Config) -> String {
     let gate = match config.seed_gate {
         SeedGate::Patient => "",

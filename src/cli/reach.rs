@@ -1,10 +1,10 @@
-//! The reach of an operator's word: every node, or the one at which it was said.
+//! Describes whether an operator directive applies to every node or only to the node on which it was issued.
 
 use super::{client::Client, error::CliError};
 use crate::{api, membership::MemberStatus};
 
-/// Words on how far an operator's word reaches. Without a group key a stranger could send it, too, so that it is to be said on every
-/// other node, which are named.
+/// Returns a phrase that says on which nodes an operator directive applies. Without a gossip encryption key, an
+/// attacker could forge directives, so each must be repeated on every other node; the phrase then lists those nodes.
 pub(super) async fn reach(client: &Client) -> Result<String, CliError> {
     let info: api::Info = client.read_now("/v1/info").await?;
     if info.encryption.enabled {

@@ -1,4 +1,4 @@
-//! `reachability`: who reaches whom.
+//! Implements `reachability`, which shows the connectivity between agents.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::{
     wire::MAX_DATAGRAM,
 };
 
-/// Most agents in one table; of more, only what is wrong is shown.
+/// The maximum number of agents in the connectivity matrix. With more agents, only the problems are printed.
 const MOST: usize = 8;
 
 /// The flags of `reachability`.
@@ -23,7 +23,7 @@ const MOST: usize = 8;
 pub struct ReachabilityArgs {
     #[command(flatten)]
     at: At,
-    /// How to show the answer
+    /// Output format
     #[arg(long, value_enum, default_value = "table")]
     format: Format,
 }
@@ -77,7 +77,7 @@ fn cell(from: &Origin, to: &Origin) -> String {
     }
 }
 
-/// Everything that is wrong, a sentence each.
+/// Returns one sentence for each connectivity problem.
 fn troubles(agents: &[Origin]) -> Vec<String> {
     let mut troubles = Vec::new();
     for from in agents {

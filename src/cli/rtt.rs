@@ -1,4 +1,4 @@
-//! `rtt`: the round trip between two members.
+//! Implements `rtt`, which shows the round-trip time between two members.
 
 use std::time::Duration;
 
@@ -17,23 +17,23 @@ use crate::api::rtt::{Rtt, RttBasis};
 pub struct RttArgs {
     #[command(flatten)]
     at: At,
-    /// A member, by name or id
+    /// Name or id of the first member
     #[arg(value_name = "A")]
     one: String,
-    /// Another one [default: the agent itself]
+    /// Name or id of the second member [default: this agent]
     #[arg(value_name = "B")]
     other: Option<String>,
-    /// How to show the answer
+    /// Output format
     #[arg(long, value_enum, default_value = "text")]
     format: Shape,
 }
 
-/// The form of the answer.
+/// The output format of `rtt`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Shape {
-    /// As the API gives it.
+    /// The API's JSON response.
     Json,
-    /// A sentence.
+    /// One human-readable line.
     Text,
 }
 

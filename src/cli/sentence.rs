@@ -1,4 +1,4 @@
-//! The first line of a view: the state of the cluster in a sentence, and what to do about it.
+//! Builds the summary line that commands print above their tables: the state of the cluster and any action needed.
 
 use super::age::{age, ago};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     quorum::QuorumStatus,
 };
 
-/// The quorum in a sentence.
+/// Summarises the quorum status, with the fix if quorum is lost.
 pub(super) fn quorum(quorum: &Quorum) -> String {
     let Quorum { voters, voters_alive: alive, required, missing, .. } = quorum;
     let count = match (alive, voters) {
@@ -58,7 +58,7 @@ pub(super) fn quorum(quorum: &Quorum) -> String {
     }
 }
 
-/// State of a voter that is missing, and for how long.
+/// Describes a missing voter's status and how long it has been missing.
 fn state(missing: &Missing) -> String {
     match (missing.status, missing.since) {
         (None, _) => "was not seen since this agent started".to_owned(),
@@ -70,7 +70,7 @@ fn state(missing: &Missing) -> String {
     }
 }
 
-/// The members in a sentence.
+/// Summarises how many members are alive and which are suspect or failed.
 pub(super) fn members(members: &[Member]) -> String {
     let with = |status: MemberStatus| members.iter().filter(move |member| member.status == status);
     let alive = with(MemberStatus::Alive).count();
@@ -92,7 +92,7 @@ pub(super) fn members(members: &[Member]) -> String {
     sentence + "."
 }
 
-/// The decision in a sentence.
+/// Summarises the bootstrap decision and what to do next.
 pub(super) fn bootstrap(answer: &Bootstrap) -> String {
     let cluster = answer.cluster_id.map_or_else(String::new, |id| format!(" {id}"));
     let voters = answer.voters.as_ref().map_or(0, Vec::len);
@@ -120,7 +120,7 @@ pub(super) fn bootstrap(answer: &Bootstrap) -> String {
     if answer.reasons.is_empty() || matches!(answer.decision, DecisionName::Wait | DecisionName::Conflict) {
         return sentence;
     }
-    // Beside a decision that can be carried out, all reasons are faults.
+    // If the decision lets the server start, any reasons are problems that need attention.
     format!("{sentence} But see to this: {}.", answer.why())
 }
 

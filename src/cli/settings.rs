@@ -1,4 +1,4 @@
-//! `config` and `tags`: the configuration of the running agent, and its changes without a restart.
+//! Implements `config` and `tags`, which show and change a running agent's configuration.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -23,28 +23,30 @@ pub struct ConfigArgs {
     act: Act,
 }
 
-/// A look at the configuration, or a change of it.
+/// The subcommands of `config`.
 #[derive(Debug, Subcommand)]
 enum Act {
-    /// Shows each setting in use, where it comes from, and what waits for a restart
+    /// Show each setting, its source and any change that needs a restart
     Show {
         #[command(flatten)]
         at: At,
-        /// How to show the answer
+        /// Output format
         #[arg(long, value_enum, default_value = "table")]
         format: Format,
     },
-    /// Has the agent read its file again, as SIGHUP does, and says what has changed; exit code 1 where the file is wrong: then
-    /// everything stays as it is
+    /// Reload the configuration file, as SIGHUP does
+    ///
+    /// Prints what has changed. If the file is invalid, nothing changes and the command exits with code 1.
     Reload {
         #[command(flatten)]
         at: At,
     },
-    /// Changes what the agent logs, until its process ends
+    /// Change the log level until the agent restarts
     Set {
         #[command(flatten)]
         at: At,
-        /// A level, directives such as `info,chronik_agent::gossip=debug`, or `configured` for what the configuration says
+        /// Log level, filter such as `info,chronik_agent::gossip=debug`, or `configured` to restore the configured
+        /// level
         #[arg(long, value_name = "LEVEL")]
         log_level: String,
     },
@@ -57,22 +59,24 @@ pub struct TagsArgs {
     act: TagsAct,
 }
 
-/// A change of the tags.
+/// The subcommands of `tags`.
 #[derive(Debug, Subcommand)]
 enum TagsAct {
-    /// Sets tags of the agent for all members to see, until its process ends
+    /// Set tags on the agent until it restarts
+    ///
+    /// Tags are visible to all members.
     Set {
         #[command(flatten)]
         at: At,
-        /// The tags
+        /// Tags to set
         #[arg(required = true, value_name = "KEY=VALUE", value_parser = tag)]
         tags: Vec<(TagKey, String)>,
     },
-    /// Takes tags away
+    /// Remove tags from the agent
     Unset {
         #[command(flatten)]
         at: At,
-        /// The names of the tags
+        /// Keys of the tags to remove
         #[arg(required = true, value_name = "KEY", value_parser = key)]
         tags: Vec<TagKey>,
     },

@@ -1,4 +1,4 @@
-//! `quorum`, `discovery`, `self` and `info`: the like-named endpoint.
+//! Implements `quorum`, `discovery`, `self` and `info`, which each print the API endpoint of the same name.
 
 use clap::Args;
 
@@ -16,7 +16,7 @@ use crate::api;
 pub struct ShowArgs {
     #[command(flatten)]
     view: View,
-    /// How to show the answer
+    /// Output format
     #[arg(long, value_enum, default_value = "table")]
     format: Format,
 }
@@ -29,7 +29,7 @@ pub(super) async fn run(args: &ShowArgs, path: &str, output: &mut Output<'_>) ->
     args.view.run(path, args.format, output, show).await
 }
 
-/// The quorum: a sentence first, and an exit code that says whether there is one.
+/// Prints a quorum summary followed by the details. The exit code shows whether there is a quorum.
 pub(super) async fn quorum(args: &ShowArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let path = "/v1/quorum";
     let show = |client: &Client, answer: &Answer, output: &mut Output<'_>| {

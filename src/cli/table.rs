@@ -1,4 +1,4 @@
-//! Answers as text: rows with aligned columns, and any JSON as one line a field. On a terminal they fit its width.
+//! Formats responses as aligned tables, or as one line per JSON field. On a terminal, output wraps to fit its width.
 
 use std::io::{self, Write};
 
@@ -8,26 +8,26 @@ use serde_json::Value;
 use super::{age::ago, output::Output};
 use crate::{api::Time, shown::shown};
 
-/// Columns of a terminal that does not tell its width.
+/// The width assumed if the terminal does not report one.
 const USUAL_WIDTH: u16 = 80;
 
-/// Writes rows with their columns aligned, two blanks between them.
+/// Writes rows with aligned columns, separated by two spaces.
 pub(super) fn write(out: &mut dyn Write, rows: &[Vec<String>]) -> io::Result<()> {
     writeln!(out, "{}", aligned(rows, None))
 }
 
-/// Writes such rows for whoever reads the output: on a terminal, cells that are too long go on in the next line.
+/// Writes rows with aligned columns to standard output, wrapping long cells on a terminal.
 pub(super) fn show(output: &mut Output<'_>, rows: &[Vec<String>]) -> io::Result<()> {
     let width = output.terminal.then(width);
     writeln!(output.out, "{}", aligned(rows, width))
 }
 
-/// Width of the terminal.
+/// Returns the terminal's width in columns.
 pub(super) fn width() -> u16 {
     terminal_size::terminal_size().map_or(USUAL_WIDTH, |(width, _)| width.0)
 }
 
-/// Width that the rows take where nothing is wrapped.
+/// Returns the width of the table without wrapping.
 pub(super) fn natural_width(rows: &[Vec<String>]) -> usize {
     aligned(rows, None).lines().map(|line| line.chars().count()).max().unwrap_or(0)
 }
@@ -47,7 +47,7 @@ fn aligned(rows: &[Vec<String>], width: Option<u16>) -> String {
     table.trim_fmt()
 }
 
-/// Writes an object as one line a field, nested ones by their path.
+/// Writes a JSON object as one line per field, naming nested fields by their dotted path.
 pub(super) fn outline(output: &mut Output<'_>, value: &Value) -> io::Result<()> {
     let mut rows = Vec::new();
     fields("", value, &mut rows);
@@ -83,7 +83,7 @@ fn fields(path: &str, value: &Value, rows: &mut Vec<Vec<String>>) {
     }
 }
 
-/// A value as one line of text; a time of day as its age.
+/// Formats a JSON value as one line of text. Timestamps are shown as ages.
 fn line(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),

@@ -1,5 +1,5 @@
-//! Texts filled from the decision. A name that the answer does not have, or has as null, is an error that shows it,
-//! because a server that starts with an empty argument bootstraps something else.
+//! Renders templates from the bootstrap decision. A missing or null variable is an error, because a server started with
+//! an empty argument could bootstrap the wrong cluster.
 
 use std::{collections::BTreeSet, ops::Range};
 
@@ -9,54 +9,55 @@ use minijinja::{
 };
 use serde_json::{Map, Value as Json};
 
-/// A text that cannot be filled.
+/// An error from rendering a template.
 #[derive(Debug, thiserror::Error)]
 pub enum TemplateError {
-    /// It has a name that the answer does not have.
+    /// The template uses an undefined variable.
     #[error(
         "{place}, line {line}: `{name}` is not defined: the decision is `{decision}`, and has {known}; --set adds more"
     )]
     Undefined {
-        /// The argument, variable or file with the text.
+        /// The argument, environment variable or file that contains the template.
         place: String,
-        /// The line in it.
+        /// The line number within the template.
         line: usize,
-        /// The expression.
+        /// The undefined expression.
         name: String,
-        /// The decision at that moment.
+        /// The bootstrap decision at the time of rendering.
         decision: String,
-        /// The names that are defined.
+        /// A comma-separated list of the defined variables.
         known: String,
     },
-    /// It has a mistake, or a function in it fails.
+    /// The template has a syntax error, or a function that it calls failed.
     #[error("{place}, line {line}: {problem}")]
     Wrong {
-        /// The argument, variable or file with the text.
+        /// The argument, environment variable or file that contains the template.
         place: String,
-        /// The line in it.
+        /// The line number within the template.
         line: usize,
-        /// The mistake.
+        /// The error message.
         problem: String,
     },
 }
 
-/// The values that texts are filled from.
+/// A template renderer, with variables taken from the bootstrap decision.
 #[derive(Debug, Clone)]
 pub(super) struct Filler {
     environment: Environment<'static>,
     values: Map<String, Json>,
     known: String,
     decision: String,
-    /// True if the voters, or the members, name this server already.
+    /// True if the local server is already listed as a voter or member.
     is_member: bool,
-    /// True if this server goes on alone with its data.
+    /// True if the local server is recovering as the cluster's only member, with its existing data.
     recovers: bool,
-    /// The ids of the founders, as `--founders` takes them.
+    /// The founders' node ids, comma-separated as for `--founders`.
     founders: String,
 }
 
 impl Filler {
-    /// Takes the values of the answer of `/v1/bootstrap`, that of `/v1/self` under `node`, and those that the user sets.
+    /// Creates a renderer whose variables are the `/v1/bootstrap` response, the `/v1/self` response as `node`, and the
+    /// `--set` values.
     pub(super) fn new(bootstrap: Json, node: Json, set: &[(String, String)]) -> Self {
         let decision = bootstrap["decision"].as_str().unwrap_or_default().to_owned();
         let is_member = bootstrap["me"]["voter"] == true || bootstrap["members"].is_array();
@@ -74,7 +75,8 @@ impl Filler {
         };
         values.insert("node".to_owned(), node);
         for (key, value) in set {
-            // A number stays one, so that ids can be sorted and added to. A password such as `007` stays text.
+            // Store numbers as numbers, so that templates can sort ids and do arithmetic. A password such as `007`
+            // stays text.
             let number = value.parse::<u64>().ok().filter(|number| number.to_string() == *value);
             let value = number.map_or_else(|| Json::from(value.as_str()), Json::from);
             values.insert(key.clone(), value);
@@ -92,22 +94,22 @@ impl Filler {
         }
     }
 
-    /// Defines a value unless the user has set it.
+    /// Defines a template variable unless the user has set it.
     pub(super) fn set_default(&mut self, key: &str, value: &str) {
         self.values.entry(key).or_insert_with(|| value.into());
     }
 
-    /// True if this server joins, and somebody has to admit it first.
+    /// Returns true if the decision is `join` and the local server has not been added to the cluster yet.
     pub(super) fn is_to_be_admitted(&self) -> bool {
         self.decision == "join" && !self.is_member
     }
 
-    /// True if this server goes on alone with its data, since a majority of the others is lost.
+    /// Returns true if the local server is recovering from quorum loss as the cluster's only member.
     pub(super) fn recovers(&self) -> bool {
         self.recovers
     }
 
-    /// Fills `text`; errors name its `place`.
+    /// Renders the template `text`. `place` names its origin in error messages.
     pub(super) fn fill(&self, place: &str, text: &str) -> Result<String, TemplateError> {
         self.environment
             .render_str(text, Value::from(Serde(&self.values)))
@@ -124,7 +126,7 @@ impl Filler {
         }
         let mut problem = error.detail().map_or_else(|| error.kind().to_string(), str::to_owned);
         if problem.contains("has no endpoint") && self.decision == "bootstrap" {
-            // A bootstrap keeps the endpoints that it was agreed with.
+            // The founders' endpoints are fixed when the bootstrap is agreed, so adding one needs an override.
             problem.push_str(&format!(
                 ", and then agree on it once more with `chronik-agent bootstrap override --founders {}`",
                 self.founders
@@ -134,7 +136,7 @@ impl Filler {
     }
 }
 
-/// The expression in `range`, with the name before it if it begins with an index.
+/// Returns the expression in `range`, extended to include the preceding name if it starts with `[` or `.`.
 fn whole(text: &str, range: Range<usize>) -> Option<&str> {
     let before = text.get(..range.start)?;
     let name = before.rfind(|char: char| !char.is_ascii_alphanumeric() && char != '_').map_or(0, |at| at + 1);
@@ -142,7 +144,8 @@ fn whole(text: &str, range: Range<usize>) -> Option<&str> {
     text.get(begins..range.end).map(str::trim)
 }
 
-/// Names this node where the founder stood beside whose data it is new: a founding keeps the ids that it was agreed with.
+/// Sets the id in this node's founder entry to its current node id. The initial configuration keeps the original ids,
+/// which differ if a new agent has taken over a founder's data.
 fn take_place(bootstrap: &mut Json, node: &Json) {
     let me = bootstrap["me"].clone();
     let founders = bootstrap.get_mut("founders").and_then(Json::as_array_mut);
@@ -152,7 +155,7 @@ fn take_place(bootstrap: &mut Json, node: &Json) {
     }
 }
 
-/// The value without fields that are null, which count as missing.
+/// Removes null fields recursively, so that templates treat them as undefined.
 fn without_nulls(value: Json) -> Json {
     match value {
         Json::Object(fields) => {
@@ -164,7 +167,8 @@ fn without_nulls(value: Json) -> Json {
     }
 }
 
-/// Adds the texts of an answer that could end a quoted text, a list or a line in a server's configuration. Others choose them.
+/// Collects the strings in a response that could break out of a quoted string, list or line in a server's
+/// configuration. Remote nodes control these strings, so they could be used for injection.
 fn collect_unsafe(answer: &Json, found: &mut BTreeSet<String>) {
     match answer {
         Json::String(text) if !text.chars().all(is_harmless) => {
@@ -176,7 +180,8 @@ fn collect_unsafe(answer: &Json, found: &mut BTreeSet<String>) {
     }
 }
 
-/// True for characters that mean nothing in any file format, list or shell; a blank is part of a name.
+/// Returns true if the character cannot be used for injection into a configuration file, list or shell command. Spaces
+/// are allowed because names may contain them.
 fn is_harmless(char: char) -> bool {
     char.is_alphanumeric() || " -_.:/@+%[]".contains(char)
 }
@@ -213,7 +218,7 @@ fn part(address: &str) -> Result<(&str, &str), Error> {
     address.rsplit_once(':').ok_or_else(|| wrong(format!("{address:?} is no HOST:PORT")))
 }
 
-/// The first of the endpoints `names` that a server has.
+/// Returns the server's address for the first of the endpoint `names` that it has.
 fn endpoint(server: Value, names: Rest<String>) -> Result<Value, Error> {
     let endpoints = server.get_attr("endpoints")?;
     for name in names.iter() {
@@ -230,21 +235,21 @@ fn endpoint(server: Value, names: Rest<String>) -> Result<Value, Error> {
     )))
 }
 
-/// The name of a server, else its id.
+/// Returns a server's name, or its id if it has no name.
 fn label(server: &Value) -> Result<String, Error> {
     let name = server.get_attr("name")?;
     let named = if name.is_undefined() { server.get_attr("id")? } else { name };
     Ok(named.as_str().unwrap_or("a server without a name").to_owned())
 }
 
-/// The name with `-` for each character that has a meaning in `NAME=URL,…`.
+/// Sanitises a name for use in a `NAME=URL,…` list by replacing special characters with `-`.
 pub(super) fn plain(name: &str) -> String {
     let keep = |char: char| if char.is_ascii_alphanumeric() || "-_.".contains(char) { char } else { '-' };
     name.chars().map(keep).collect()
 }
 
-/// The servers with plain and unique names: if two are alike, each name gets its server's number behind it. The result is
-/// the same on every node, because all have the same list.
+/// Returns the servers with sanitised, unique names. If any names collide, every name gets its server's position as a
+/// suffix. All nodes have the same list, so they get the same result.
 fn unique_names(servers: Vec<Value>) -> Result<Vec<Value>, Error> {
     let names: Vec<String> =
         servers.iter().map(|server| Ok(plain(&label(server)?))).collect::<Result<_, Error>>()?;
@@ -256,7 +261,7 @@ fn unique_names(servers: Vec<Value>) -> Result<Vec<Value>, Error> {
     named.collect()
 }
 
-/// A name for a server that joins, different from those of `peers`.
+/// Returns a name for a joining server that differs from the names of `peers`.
 fn own_name(peers: Vec<Value>, node: Value) -> Result<String, Error> {
     let name = plain(&label(&node)?);
     let taken =
@@ -264,7 +269,7 @@ fn own_name(peers: Vec<Value>, node: Value) -> Result<String, Error> {
     if !taken {
         return Ok(name);
     }
-    // The end of a node id is random; its beginning is the time of its first start.
+    // Use the end of the node id, which is random. Its beginning encodes the time of the node's first start.
     let id = node.get_attr("id")?.to_string();
     let tail = id.get(id.len().saturating_sub(8)..).unwrap_or(&id);
     Ok(format!("{name}-{tail}"))
@@ -314,7 +319,7 @@ mod tests {
         assert!(joined.ends_with("--initial-cluster-state=existing"), "{joined}");
     }
 
-    /// Its own line would stand there twice, or not at all.
+    /// Without the id substitution, the server's own entry would appear twice or not at all.
     #[test]
     fn a_new_agent_beside_the_data_of_a_founder_stands_in_its_place() {
         let mut anew = server(2, "b");
@@ -396,7 +401,7 @@ mod tests {
         assert!(remark.contains(r#"-d '{"node_id":4,"kafka_addr":"10.0.0.4:9092","#), "{remark}");
     }
 
-    /// Alone on its list it would be a cluster of its own.
+    /// With only itself in the member list, a joining server would form a separate cluster.
     #[test]
     fn a_server_that_joins_needs_one_that_it_could_ask() {
         let bootstrap = json!({"decision": "join", "cluster_id": "c1", "established": true,

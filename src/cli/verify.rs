@@ -1,4 +1,4 @@
-//! `bootstrap verify`: checks the proof of a bootstrap without an agent.
+//! Implements `bootstrap verify`, which checks a bootstrap certificate without an agent.
 
 use std::{
     collections::BTreeSet,
@@ -25,15 +25,16 @@ const FILE_LIMIT: usize = 2 << 20;
 /// The flags of `bootstrap verify`.
 #[derive(Debug, Args)]
 pub(super) struct VerifyArgs {
-    /// The answer of `GET /v1/bootstrap` or `bootstrap --format json`, or the `certificate` in it; `-` for standard input
+    /// File containing the output of `bootstrap --format json` or `GET /v1/bootstrap`, or just its `certificate`; `-`
+    /// for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Ids of nodes that are yours, one a line: every founder and every signer must be among them
+    /// File of trusted node ids, one per line; every founder and signer must be listed
     #[arg(long, value_name = "FILE")]
     ids: Option<PathBuf>,
 }
 
-/// An answer that holds a certificate.
+/// The part of a `GET /v1/bootstrap` response that contains the certificate.
 #[derive(Deserialize)]
 struct Answer {
     certificate: serde_json::Value,
@@ -82,7 +83,7 @@ fn ids(text: &str) -> Result<BTreeSet<NodeId>, ProofFault> {
     ids.map(|(line, id)| id.parse().map_err(|error| ProofFault::Id { line, error })).collect()
 }
 
-/// Says what the certificate proves; returns the number of nodes in it that are not among `ids`.
+/// Prints what the certificate proves, and returns the number of its founders and signers that are not in `ids`.
 fn tell(
     certificate: &Certificate,
     ids: Option<&BTreeSet<NodeId>>,

@@ -1,4 +1,4 @@
-//! One look at an answer of the agent, or one after each change of it.
+//! Prints an API response once or, with `--watch`, after every change.
 
 use std::time::Duration;
 
@@ -11,25 +11,26 @@ use super::{
     output::{Format, Outcome, Output},
 };
 
-/// Interval between two looks on a terminal, where ages grow.
+/// The refresh interval on a terminal, which keeps the displayed ages current.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The longest wait for a change where nobody sees ages.
+/// The long-poll duration if the output is not a terminal, so ages need no refreshing.
 const WAIT: Duration = Duration::from_secs(60);
-/// Clears the terminal: home, and all that is below (ECMA-48).
+/// The ECMA-48 sequence that moves the cursor home and clears the terminal.
 const CLEAR: &str = "\x1b[H\x1b[J";
 
-/// The flags of a view.
+/// The flags shared by commands that support `--watch`.
 #[derive(Debug, Args)]
 pub(super) struct View {
     #[command(flatten)]
     at: At,
-    /// Show it again after each change, until Ctrl-C
+    /// Print the output again after every change, until Ctrl-C
     #[arg(long)]
     watch: bool,
 }
 
 impl View {
-    /// Shows the answer at `path` as it came, or as `show` writes it.
+    /// Fetches `path` and prints the response as raw JSON or through `show`. With `--watch`, repeats after every
+    /// change.
     pub(super) async fn run(
         &self,
         path: &str,
@@ -43,7 +44,7 @@ impl View {
             if self.watch && output.terminal {
                 write!(output.out, "{CLEAR}")?;
             }
-            // Scripts get the answer as it is, and the exit code that goes with it.
+            // For JSON, print the response unchanged, but still call `show` to get the exit code.
             let outcome = match format {
                 Format::Json => {
                     output.out.write_all(&answer.body)?;
@@ -64,7 +65,8 @@ impl View {
     }
 }
 
-/// The next answer that is worth a look.
+/// Waits for the next response to display: after a change or, on a terminal, after the refresh interval. Retries while
+/// the agent is unavailable.
 pub(super) async fn next(
     client: &Client,
     path: &str,
@@ -82,10 +84,10 @@ pub(super) async fn next(
         match client.get(&poll, wait).await {
             Ok(answer) if output.terminal || told || answer.index != last.index => return Ok(answer),
             Ok(_) => {}
-            // The agent is about to start again.
+            // The agent is probably restarting.
             Err(error) if error.will_pass() => {
                 if !told {
-                    // If nobody reads it, the watch goes on.
+                    // Keep watching even if standard error is closed.
                     writeln!(output.err, "{error}").ok();
                     told = true;
                 }

@@ -1,4 +1,4 @@
-//! `voters`: the members of the servers' own group, and the changes to them that a person may ask for.
+//! Implements `voters`, which lists the server cluster's members and lets an operator change them.
 
 mod list;
 
@@ -22,69 +22,77 @@ use crate::{
     servers::{Recovery, ServerFlag},
 };
 
-/// Pause between two looks at a change under way.
+/// The interval between polls while a membership change is in progress.
 const EVERY: Duration = Duration::from_millis(500);
-/// Time in which the servers elect a leader: before that, nobody can answer.
+/// The time allowed for the servers to elect a leader. Membership requests fail until there is one.
 const LED_WITHIN: Duration = Duration::from_secs(10);
 
 /// The flags of `voters`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct VotersArgs {
-    /// What to do instead of listing the members
+    /// The subcommand to run instead of listing the members
     #[command(subcommand)]
     act: Option<Act>,
     #[command(flatten)]
     at: At,
-    /// How to show the answer
+    /// Output format
     #[arg(long, value_enum, default_value = "table")]
     format: Format,
 }
 
-/// Changes to the members.
+/// The subcommands of `voters`.
 #[derive(Debug, Subcommand)]
 enum Act {
-    /// Has this agent's blank server admitted, and given a vote once it has caught up
+    /// Add a server to the cluster
+    ///
+    /// The server must have no data. It is promoted to voter once it has caught up.
     Add(WishArgs),
-    /// Takes a member off the list; refused where that would cost the quorum
+    /// Remove a member from the cluster
+    ///
+    /// The removal is refused if it would cause the loss of quorum.
     Remove(WishArgs),
-    /// Gives a voter's place to a server that waits, or to itself with an empty data directory
+    /// Replace a voter with a waiting server
+    ///
+    /// The replacement can also be the same server with an empty data directory.
     Replace(WishArgs),
-    /// Has one server go on alone where a majority is lost for good; said at its own agent
+    /// Recover from permanent quorum loss by keeping a single server
+    ///
+    /// The kept server becomes the only member. Run this command against that server's own agent.
     Recover(RecoverArgs),
 }
 
-/// The end of a majority.
+/// The flags of `voters recover`.
 #[derive(Debug, Args)]
 struct RecoverArgs {
     #[command(flatten)]
     at: At,
-    /// The agent whose server is kept, by its id or its name
+    /// Id or name of the agent whose server is kept
     #[arg(long, value_name = "NODE")]
     keep: String,
-    /// Lose whatever that server has not heard of
+    /// Accept the loss of all writes that were not replicated to the kept server
     #[arg(long)]
     i_will_lose_data: bool,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
-    /// How long to wait until the server leads alone
+    /// How long to wait for the kept server to become leader and sole member
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "2m")]
     timeout: Duration,
 }
 
-/// A wish about one member.
+/// The flags of `voters add`, `voters remove` and `voters replace`.
 #[derive(Debug, Args)]
 struct WishArgs {
     #[command(flatten)]
     at: At,
-    /// The agent or member, by its id or its name
+    /// Id or name of the agent or member
     #[arg(value_name = "NODE")]
     node: String,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
-    /// How long to wait until it is done
+    /// How long to wait for the change to complete
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "2m")]
     timeout: Duration,
 }
@@ -99,7 +107,8 @@ pub(super) async fn run(args: VotersArgs, output: &mut Output<'_>) -> Result<Out
     }
 }
 
-/// Says what will be done, asks, and has one step made after the other, each by a plan of its own.
+/// Prints the plan for a membership change, asks for confirmation, and executes it step by step. Requests a new plan
+/// for each step.
 async fn carry_out(verb: &str, args: WishArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let (until, led_by) = (now() + args.timeout, now() + LED_WITHIN);
@@ -109,7 +118,7 @@ async fn carry_out(verb: &str, args: WishArgs, output: &mut Output<'_>) -> Resul
     };
     let mut wish = Wish { client: &client, verb, node, planned: None };
     let mut said = String::new();
-    // Set once the plan was said, and agreed to.
+    // Set once the user has confirmed the plan.
     let mut has_begun = false;
     loop {
         let asked = wish.say(None).await;
@@ -120,7 +129,7 @@ async fn carry_out(verb: &str, args: WishArgs, output: &mut Output<'_>) -> Resul
                 tokio::time::sleep(EVERY).await;
                 continue;
             }
-            // A server that was started a moment ago, with an empty directory, is heard of within seconds.
+            // Retry: a replacement server that has just started with an empty directory is discovered within seconds.
             Err(ClientError::Refused { status: 409, detail, .. })
                 if wish.verb == "replace" && now() < led_by =>
             {
@@ -181,13 +190,14 @@ fn progress(line: String, previous: &mut String, output: &mut Output<'_>) -> Res
     Ok(())
 }
 
-/// The way in which the server of this answer goes on alone.
+/// Returns the quorum recovery method of the kind of server named in the response, if it has one.
 fn recovery(voters: &Voters) -> Option<Recovery> {
     let server = voters.server.parse::<ServerFlag>().ok()?;
     server.kind().facts().recovery
 }
 
-/// Says what is lost, asks, and waits until the server that is kept leads alone.
+/// Warns about data loss, asks for confirmation, starts quorum recovery, and waits until the kept server is the leader
+/// and only member.
 async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     if !args.i_will_lose_data {
@@ -232,12 +242,12 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
     Ok(Outcome::TimedOut)
 }
 
-/// A wish under way.
+/// A membership change request in progress.
 struct Wish<'a> {
     client: &'a Client,
     verb: &'a str,
     node: String,
-    /// The successor that the latest plan named.
+    /// The replacement server named by the latest plan.
     planned: Option<String>,
 }
 
@@ -247,7 +257,7 @@ impl Wish<'_> {
         self.client.post(&format!("/v1/voters/{}", self.verb), &request).await
     }
 
-    /// Continues with the planned successor if the removal finished after its request had timed out.
+    /// Switches to adding the planned replacement if the voter's removal completed after its request timed out.
     async fn follow_if_removed(&mut self) {
         let Ok(voters) = self.client.read_now::<Voters>("/v1/voters").await else { return };
         let is_listed = voters.members.iter().any(|it| {
@@ -259,7 +269,7 @@ impl Wish<'_> {
         }
     }
 
-    /// Goes on with the newcomer, where a voter was removed for it.
+    /// Switches a `replace` request to adding `newcomer`, once the old voter has been removed.
     fn follow(&mut self, newcomer: Option<String>) {
         if let Some(newcomer) = newcomer.filter(|_| self.verb == "replace") {
             (self.verb, self.node) = ("add", newcomer);
@@ -267,7 +277,7 @@ impl Wish<'_> {
     }
 }
 
-/// True for what may be over in a moment: the agents look anew each time.
+/// Returns true if the error may be temporary. The agents re-evaluate the cluster on every request.
 fn is_passing(error: &ClientError) -> bool {
     match error {
         ClientError::Refused { status, .. } => matches!(status, 409 | 503 | 504),
@@ -278,13 +288,14 @@ fn is_passing(error: &ClientError) -> bool {
     }
 }
 
-/// True if the same question may be answered in a moment.
+/// Returns true if a failed request for a plan should be retried.
 fn may_pass(error: &ClientError, has_begun: bool, led_by: Instant) -> bool {
     match error {
-        // The leader died a moment ago, and the others still name it.
+        // The leader may have just failed while the other servers still report it as leader.
         ClientError::Refused { status: 504, .. } => true,
         ClientError::Refused { status: 503, .. } if !has_begun => now() < led_by,
-        // A change under way may stand against the next step: a new leader, or members that have just connected.
+        // A change in progress can briefly block the next step, for example after an election or while members
+        // reconnect.
         error @ (ClientError::Refused { .. }
         | ClientError::Silent { .. }
         | ClientError::Unreachable { .. }
@@ -293,7 +304,7 @@ fn may_pass(error: &ClientError, has_begun: bool, led_by: Instant) -> bool {
     }
 }
 
-/// A refusal of the wish itself is an answer, in the words of the agent beside the leader.
+/// Prints a refusal from the leader's agent (HTTP 409) and returns a failed outcome. Propagates any other error.
 fn refused(error: ClientError, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     match error {
         ClientError::Refused { status: 409, detail, .. } => {
@@ -308,7 +319,7 @@ fn refused(error: ClientError, output: &mut Output<'_>) -> Result<Outcome, CliEr
     }
 }
 
-/// Takes the server of this agent off the list, where it is on it; returns whether it is off.
+/// Removes the local server from the cluster if it is a member. Returns false if it is still a member after `timeout`.
 pub(super) async fn remove_own(
     client: &Client,
     myself: NodeId,
@@ -327,7 +338,7 @@ pub(super) async fn remove_own(
                     said = text;
                 }
                 match wish.say(Some(ticket)).await {
-                    // The next look says what has come of it.
+                    // The next request shows the result of this step.
                     Ok(_) => String::new(),
                     Err(error) if is_passing(&error) => String::new(),
                     Err(error) => return Err(error.into()),

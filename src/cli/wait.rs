@@ -18,16 +18,27 @@ use super::{
 pub struct WaitArgs {
     #[command(flatten)]
     at: At,
-    /// `joined`: the agent has been in contact with another; `members=N`: at least N members are alive; `quorum`: a
-    /// majority of the voters is alive; `bootstrap`: the server may start, by any decision but `wait`; `established`:
-    /// the cluster's group exists; `vote`: the server beside the agent votes. A conflict ends the last three with exit
-    /// code 1
+    /// Condition to wait for
+    ///
+    /// `joined`: the agent has been in contact with another agent.
+    ///
+    /// `members=N`: at least N members are alive.
+    ///
+    /// `quorum`: a majority of the voters is alive.
+    ///
+    /// `bootstrap`: the decision allows the local server to start.
+    ///
+    /// `established`: a server has reported that the cluster has formed.
+    ///
+    /// `vote`: the local server is a voter.
+    ///
+    /// For the last three, a `conflict` decision ends the wait with exit code 1.
     #[arg(long = "for", value_name = "joined|members=N|quorum|bootstrap|established|vote")]
     what: Condition,
-    /// How long to wait; also for the agent to be started
+    /// How long to wait, including the time for the agent to start
     #[arg(long, default_value = "60s", value_name = "DURATION", value_parser = humantime::parse_duration)]
     timeout: Duration,
-    /// How to print the answer
+    /// Output format
     #[arg(long, value_enum, default_value = "json")]
     format: Format,
 }

@@ -1,5 +1,5 @@
-//! The word on a wait: why it lasts and since when, on standard error for people, and for the service manager as status, with a
-//! request for more time.
+//! Reports the progress of a wait. Prints the reason and start time to standard error, and sends them to systemd with a
+//! request to extend the start timeout.
 
 use std::{
     io,
@@ -14,25 +14,26 @@ use super::{
 };
 use crate::{service_manager, shown::shown};
 
-/// Pause while the agent cannot be asked: it may be about to start.
+/// The delay between retries while the agent is unavailable, for example because it is still starting.
 const RETRY: Duration = Duration::from_millis(200);
-/// Time after which a reason is told, and between two of them: what ends sooner needs no line.
+/// The delay before the first progress message and between messages, so that short waits print nothing.
 const TELL_AFTER: Duration = Duration::from_secs(1);
-/// Time that the service manager is asked for, again and again: less than its shortest usual limit, and far more than a busy host
-/// needs to ask once more.
+/// The timeout extension repeatedly requested from systemd. It is below systemd's shortest usual timeout, and far
+/// longer than a busy host needs to renew it.
 const MORE_TIME: Duration = Duration::from_secs(30);
 const ASK_EVERY: Duration = Duration::from_secs(5);
-/// Time that it is asked for at the end of the wait: systemd's own for a start, since the server starts only now.
+/// The timeout extension requested when the wait ends. It equals systemd's default start timeout, because the server
+/// only starts then.
 const TIME_TO_START: Duration = Duration::from_secs(90);
 
-/// A wait for the agent, or for something that it has to say.
+/// The timeout and progress reporting of a command that is waiting for the agent or for a condition.
 pub(super) struct Waiting<'a, 'b> {
-    /// The streams of the command that waits.
+    /// The output streams of the waiting command.
     pub(super) output: &'a mut Output<'b>,
     timeout: Option<Duration>,
     since: SystemTime,
     began: Instant,
-    /// The last reason, and the last one that was told.
+    /// The current reason for waiting. `told` holds the last reason that was printed.
     lack: String,
     told: String,
     told_at: Instant,
@@ -40,7 +41,7 @@ pub(super) struct Waiting<'a, 'b> {
 }
 
 impl<'a, 'b> Waiting<'a, 'b> {
-    /// A wait that begins now.
+    /// Starts a wait with an optional timeout.
     #[expect(
         clippy::disallowed_methods,
         reason = "a command at the edge: people want to know since when it waits"
@@ -51,27 +52,27 @@ impl<'a, 'b> Waiting<'a, 'b> {
         Self { output, timeout, since, began, lack, told: String::new(), told_at: began, asked_at: None }
     }
 
-    /// The time that is left; `None` for all of it.
+    /// Returns the remaining time, or `None` if there is no timeout.
     pub(super) fn left(&self) -> Option<Duration> {
         self.timeout.map(|timeout| timeout.saturating_sub(self.began.elapsed()))
     }
 
-    /// The time that it has lasted.
+    /// Returns the time elapsed since the wait began.
     pub(super) fn lasts(&self) -> Duration {
         self.began.elapsed()
     }
 
-    /// True once its time is over.
+    /// Returns true once the timeout has expired.
     pub(super) fn is_over(&self) -> bool {
         self.left() == Some(Duration::ZERO)
     }
 
-    /// Notes why it lasts.
+    /// Sets the current reason for waiting.
     pub(super) fn lacks(&mut self, why: impl Into<String>) {
         self.lack = why.into();
     }
 
-    /// Awaits a step of the wait, and says meanwhile why it lasts.
+    /// Awaits `step`, reporting the reason for waiting in the meantime.
     pub(super) async fn during<T>(&mut self, step: impl Future<Output = T>) -> T {
         let mut step = pin!(step);
         loop {
@@ -84,10 +85,10 @@ impl<'a, 'b> Waiting<'a, 'b> {
         }
     }
 
-    /// Asks the agent until it answers: it may be about to start, or to start again.
+    /// Retries a request until the agent responds, since it may be starting or restarting.
     ///
     /// # Errors
-    /// It refuses, or the time is over.
+    /// Fails if the error is not temporary or the timeout expires.
     pub(super) async fn insist<T>(
         &mut self,
         mut ask: impl AsyncFnMut() -> Result<T, ClientError>,
@@ -119,28 +120,28 @@ impl<'a, 'b> Waiting<'a, 'b> {
             self.asked_at = Some(now());
         }
         if is_new {
-            // If nobody reads it, the wait goes on.
+            // Keep waiting even if standard error is closed.
             writeln!(self.output.err, "{words}").ok();
             self.told.clone_from(&self.lack);
             self.told_at = now();
         }
     }
 
-    /// Says that the time is over, and what was missing last.
+    /// Prints a timeout message with the last reason for waiting.
     pub(super) fn time_out(&mut self) -> io::Result<Outcome> {
         let timeout = humantime::format_duration(self.timeout.unwrap_or_default());
         writeln!(self.output.err, "timed out after {timeout}: {}", self.lack)?;
         Ok(Outcome::TimedOut)
     }
 
-    /// Tells the service manager that the server is started now, by this decision.
+    /// Notifies systemd that the server is starting with this decision, and extends the start timeout.
     pub(super) fn end(&self, decision: &str) {
         service_manager::ask_for_time(&format!("started: {decision}"), TIME_TO_START);
     }
 }
 
-/// Ends a wait at SIGTERM or SIGINT where this is the first process of a container: from that one the system keeps every signal that it
-/// does not catch. Anywhere else the signal itself ends it, at any moment.
+/// Runs `wait`, ending it on SIGTERM or SIGINT if this process is PID 1 in a container. The kernel does not deliver
+/// unhandled signals to PID 1. Any other process is terminated by the signal itself.
 pub(super) async fn unless_stopped(
     wait: impl Future<Output = Result<Outcome, CliError>>,
     interrupt: impl Future<Output = ()>,

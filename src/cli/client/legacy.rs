@@ -5,12 +5,15 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-/// Query keys of `GET /v1/bootstrap` that only control what is recorded. That release records nothing on a read.
+/// Query keys of `GET /v1/bootstrap` that only control what the agent records. They can be dropped for the first
+/// release, which records nothing on a read.
 const OPTIONAL_KEYS: [&str; 2] = ["look", "server_id"];
-/// Fields of `PUT /v1/server` for checks that such an agent does not have. It records the server's id on every report.
+/// Fields of `PUT /v1/server` that can be dropped for the first release. It lacks the checks that use them, and records
+/// the server's id on every report.
 const OPTIONAL_FIELDS: [&str; 4] = ["begun", "group", "starts", "unwritten"];
 
-/// The request without the part that the agent has rejected with `detail`; `None` if removing it would change the meaning.
+/// Returns the request without the part that the agent rejected in `detail`, or `None` if removing it would change the
+/// meaning.
 pub(super) fn reduce(path: &str, body: &Bytes, detail: &str) -> Option<(String, Bytes)> {
     let (route, query) = path.split_once('?').unwrap_or((path, ""));
     let rejected = |prefix| Some(detail.split_once(prefix)?.1.split_once('`')?.0);
@@ -36,7 +39,7 @@ pub(super) fn read<T: DeserializeOwned>(path: &str, body: &[u8]) -> Option<T> {
             "config": {"replace_failed": "never", "reap_failed": "", "reap_left": "", "on": []},
             "counters": {"withheld": 0},
         }),
-        // An override took effect without the founders' consent.
+        // In the first release, an override took effect without the founders' consent.
         "/v1/bootstrap/override" => json!({"complete": true, "missing": []}),
         _ => return None,
     };

@@ -20,24 +20,25 @@ const REDIS: &str = include_str!("../templates/redis.conf");
 const SENTINEL: &str = include_str!("../templates/sentinel.conf");
 const ZOOKEEPER: &str = include_str!("../templates/zookeeper.cfg");
 
-/// A template that is filled from the decision, beside the command itself.
+/// A template that `exec` renders from the bootstrap decision, in addition to the command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Template {
     /// Arguments for etcd.
     Etcd,
-    /// The file that nats-server reads, and the argument that names it.
+    /// The configuration file for nats-server, and the argument that points to it.
     Nats,
-    /// The file that rabbitmq-server reads, and the variables by which it knows file, data and name.
+    /// The configuration file for rabbitmq-server, and the variables that set its path, the data directory and the node
+    /// name.
     RabbitMq,
-    /// The file that redis-server reads.
+    /// The configuration file for redis-server.
     Redis,
-    /// The file that its Sentinel reads.
+    /// The configuration file for Redis Sentinel.
     Sentinel,
-    /// The file that chronik-server reads.
+    /// The configuration file for chronik-server.
     Chronik,
-    /// The file that ZooKeeper reads, and its number beside its data.
+    /// The configuration file for ZooKeeper, and the `myid` file in its data directory.
     ZooKeeper,
-    /// A file of the user's own.
+    /// A template file supplied by the user.
     File(PathBuf),
 }
 
@@ -58,7 +59,7 @@ impl FromStr for Template {
 }
 
 impl Template {
-    /// The templates for this kind of server.
+    /// Returns the built-in templates for this kind of server.
     pub(super) fn of(kind: Kind) -> Vec<Self> {
         match kind {
             Kind::Chronik => vec![Self::Chronik],
@@ -71,7 +72,7 @@ impl Template {
         }
     }
 
-    /// The default path of the rendered file, in the data directory `dir`.
+    /// Returns the default path of the rendered file within the data directory `dir`.
     pub(super) fn place(&self, dir: &Path) -> Option<PathBuf> {
         let name = match self {
             Self::Nats => "nats.conf",
@@ -79,24 +80,26 @@ impl Template {
             Self::ZooKeeper => "zoo.cfg",
             Self::RabbitMq => "rabbitmq.conf",
             Self::Redis => "redis.conf",
-            // Sentinel writes there all the time: beside the data, that would look as if Redis had written something.
+            // Sentinel rewrites its file constantly. Directly in the data directory, that would look like a write by
+            // Redis.
             Self::Sentinel => "sentinel/sentinel.conf",
             Self::Etcd | Self::File(_) => return None,
         };
         Some(dir.join(name))
     }
 
-    /// True if the server never writes the file, so that it is rendered at every start.
+    /// Returns true if the server never modifies the file, so it is rendered again at every start.
     pub(super) fn is_fresh(&self) -> bool {
         matches!(self, Self::Nats | Self::RabbitMq | Self::Chronik)
     }
 
-    /// True if recovery from a lost majority goes through the file, and not through the running server.
+    /// Returns true if quorum recovery is applied through the configuration file rather than through the running
+    /// server.
     pub(super) fn tells_recovery(&self) -> bool {
         !matches!(self, Self::Redis | Self::Sentinel)
     }
 
-    /// The names of the server's executable.
+    /// Returns the possible names of the server's executable.
     pub(super) fn programs(&self) -> &'static [&'static str] {
         match self {
             Self::Etcd => etcd::PROGRAMS,
@@ -109,7 +112,7 @@ impl Template {
         }
     }
 
-    /// Merges the rendered template with the server's own configuration, or refuses a contradiction.
+    /// Merges the rendered template with the server's own configuration, and fails if they conflict.
     pub(super) fn configure(&self, start: &mut Start<'_>) -> Result<(), ExecError> {
         match self {
             Self::Etcd => etcd::configure(start),
@@ -122,12 +125,13 @@ impl Template {
         }
     }
 
-    /// True if the rendered file holds the server's credential.
+    /// Returns true if the rendered file contains the server's credential.
     pub(super) fn holds_secret(&self) -> bool {
         matches!(self, Self::Redis | Self::Sentinel | Self::ZooKeeper)
     }
 
-    /// Default values of the server's environment variables. An empty value is not set.
+    /// Returns templates for the defaults of the server's environment variables. A variable that renders as empty is
+    /// not set.
     pub(super) fn variables(&self) -> &'static [(&'static str, &'static str)] {
         match self {
             Self::Chronik => &[
@@ -148,7 +152,7 @@ impl Template {
         *self != Self::Etcd
     }
 
-    /// The template's name for error messages, and its text.
+    /// Returns the template's name for error messages, and its text.
     pub(super) fn read(&self) -> Result<(String, String), ExecError> {
         Ok(match self {
             Self::Etcd => ("the etcd template".to_owned(), ETCD.to_owned()),
@@ -165,7 +169,7 @@ impl Template {
         })
     }
 
-    /// Instructions for adding the server to its cluster by hand.
+    /// Returns the template of the instructions for adding the server to its cluster manually, if there is one.
     pub(super) fn admission(&self) -> Option<&'static str> {
         match self {
             Self::Etcd => Some(ETCD_JOIN),

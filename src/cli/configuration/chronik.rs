@@ -13,7 +13,7 @@ use crate::cli::error::ExecError;
 
 pub(super) const PROGRAMS: &[&str] = &["chronik-server"];
 
-/// Makes Chronik read the generated file, with the user's merged into it.
+/// Makes Chronik read the generated file, with the user's configuration file merged into it.
 pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
     let mut merged = parse(start, start.path)?;
     let flag = start.launch.flag(&["c", "config"]);

@@ -19,7 +19,7 @@ use crate::{
 };
 
 pub(super) const PROGRAMS: &[&str] = &["etcd"];
-/// The merged copy of the user's file, in the data directory.
+/// The name of the merged copy of the user's configuration file, which is written to the data directory.
 pub(super) const MERGED: &str = ".chronik-etcd.yml";
 /// Other ways to find the initial members, which etcd rejects together with `initial-cluster`.
 const DISCOVERY: &[&str] =
@@ -58,7 +58,7 @@ impl Settings {
         self.get(key).filter(Setting::is_literal).map(|setting| setting.value.into())
     }
 
-    /// The scheme of the peer listener, preferring the one on the announced port.
+    /// Returns the URL scheme of the peer listener, preferring the listener on the advertised port.
     pub(super) fn peer_scheme(&self, filler: &Filler) -> Option<String> {
         let port = filler.fill("the peer endpoint", &format!("{{{{ port({PEER}) }}}}")).ok()?;
         let listen = self.get("listen-peer-urls")?;
@@ -126,7 +126,7 @@ fn merge(
     Ok(())
 }
 
-/// True if etcd is given a configuration file that `exec` cannot read or replace.
+/// Returns true if etcd is given a configuration file that `exec` cannot read or replace.
 fn hides_file(launch: &Launch) -> bool {
     let names_file = |text: &str| text.contains("-config-file") || text.contains("ETCD_CONFIG_FILE=");
     launch.script().is_some_and(|script| names_file(&script))
@@ -134,7 +134,7 @@ fn hides_file(launch: &Launch) -> bool {
 }
 
 fn check_wrapper(start: &Start<'_>, settings: &Settings) -> Result<(), ExecError> {
-    // A member with data takes its membership from there, whether or not the flags reach it.
+    // A member with data reads the membership from its data directory, so it does not need the flags.
     if start.has_data && !start.filler.recovers() {
         return Ok(());
     }
@@ -183,8 +183,8 @@ fn check_membership(start: &Start<'_>, settings: &Settings) -> Result<(), ExecEr
     }
 }
 
-/// Refuses a scheme that the other members would not use. One such member still works, over the connections that it opens
-/// itself, so health checks pass and a rolling restart goes on until the quorum is lost.
+/// Rejects a peer URL scheme that differs from the one the other members use. A single mismatched member still works
+/// over its outgoing connections, so health checks pass and a rolling restart continues until quorum is lost.
 fn check_peer_scheme(start: &Start<'_>, settings: &Settings) -> Result<(), ExecError> {
     let advertised = decided(start, "initial-advertise-peer-urls");
     let (Some(listen), Some(own)) = (settings.get("listen-peer-urls"), urls(advertised).next()) else {
@@ -239,7 +239,7 @@ fn missing_data_dir(start: &Start<'_>, settings: &Settings) -> Result<Option<Pat
     start.check_data_dir(&default).map(|()| Some(default.value.into()))
 }
 
-/// The URL to advertise if etcd accepts remote clients and has none.
+/// Returns the client URL to advertise, if etcd accepts remote clients but has no advertised URL configured.
 fn missing_client_url(start: &Start<'_>, settings: &Settings) -> Option<String> {
     let is_in_script =
         |script: String| script.to_lowercase().replace('_', "-").contains("advertise-client-urls");
@@ -253,7 +253,7 @@ fn missing_client_url(start: &Start<'_>, settings: &Settings) -> Option<String> 
     Some(format!("{}://{endpoint}", url.scheme))
 }
 
-/// The value that the template gives to a flag.
+/// Returns the value that the rendered template assigns to the flag `key`.
 fn decided<'a>(start: &'a Start<'_>, key: &str) -> &'a str {
     start
         .text
@@ -279,7 +279,7 @@ struct Url<'a> {
     port: &'a str,
 }
 
-/// The HTTP and HTTPS URLs of a list `[NAME=]URL,...`.
+/// Parses the HTTP and HTTPS URLs in a list of the form `[NAME=]URL,...`.
 fn urls(list: &str) -> impl Iterator<Item = Url<'_>> {
     list.split(',').filter_map(|item| {
         let (scheme, address) = item.rsplit('=').next()?.trim().split_once("://")?;

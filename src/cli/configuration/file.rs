@@ -15,12 +15,12 @@ use crate::cli::{data_dir, error::ExecError};
 /// Size limit of a template or a server's configuration file. Large NATS files with preloaded accounts take a few MiB.
 pub(super) const LIMIT: usize = 8 << 20;
 
-/// A file to write.
+/// A rendered configuration file that is waiting to be written.
 #[derive(Debug)]
 pub(in crate::cli) struct Rendered {
     pub(in crate::cli) path: PathBuf,
     pub(in crate::cli) text: String,
-    /// True if it may hold secrets.
+    /// True if the file may contain secrets, so its permissions must be restricted.
     pub(in crate::cli) is_private: bool,
 }
 
@@ -29,8 +29,8 @@ impl Rendered {
         Self { path, text, is_private: true }
     }
 
-    /// Writes in place, because the path may be a mount or a link. Syncs, because it may never be written again once the server
-    /// has data.
+    /// Writes the file in place, because the path may be a mount point or a symlink. Syncs it to disk, because it may
+    /// never be written again once the server has data.
     pub(in crate::cli) fn write(&self) -> Result<(), ExecError> {
         let write = || {
             let dir = data_dir::above(&self.path);
@@ -43,12 +43,14 @@ impl Rendered {
             if self.is_private && found.is_file() {
                 // Both steps are best effort: a failure must not leave the file truncated.
                 if is_new && found.uid() == 0 {
-                    // A server that drops root must still read it.
+                    // Give the file to the directory's owner, so that a server that drops root privileges can still
+                    // read it.
                     fs::metadata(dir)
                         .and_then(|owner| fchown(&file, Some(owner.uid()), Some(owner.gid())))
                         .ok();
                 } else if found.uid() != 0 {
-                    // An existing file of root's keeps its mode, because the server may rely on it being world-readable.
+                    // An existing file owned by root keeps its mode, because the server may rely on it being
+                    // world-readable.
                     file.set_permissions(fs::Permissions::from_mode(found.mode() & !0o007)).ok();
                 }
             }
@@ -78,7 +80,7 @@ pub(in crate::cli) fn read_previous(path: &Path) -> String {
     String::from_utf8_lossy(&text::read_bytes(path, LIMIT).unwrap_or_default()).into_owned()
 }
 
-/// The files that match a pattern with wildcards, in alphabetical order.
+/// Returns the files that match a glob pattern, in alphabetical order.
 pub(super) fn matching(pattern: &str) -> Vec<PathBuf> {
     glob::glob(pattern).into_iter().flatten().flatten().filter(|path| path.is_file()).collect()
 }

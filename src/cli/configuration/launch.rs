@@ -13,9 +13,9 @@ use super::setting::{Setting, refuse};
 use crate::cli::error::ExecError;
 
 const SHELLS: &[&str] = &["sh", "ash", "bash", "dash", "ksh", "zsh"];
-/// Wrappers after which a path no longer means what it means to `exec`.
+/// Wrappers that run the server in another file system root, where paths differ from those that `exec` sees.
 const CONTAINERS: &[&str] = &["docker", "podman", "nerdctl", "ctr", "chroot", "bwrap", "systemd-nspawn"];
-/// Enough for any wrapper script, without reading a whole binary.
+/// The number of bytes read from a possible wrapper script: enough for any script, without reading a whole binary.
 const MAX_SCRIPT_BYTES: u64 = 64 * 1024;
 
 /// A command that is about to be started.
@@ -35,12 +35,12 @@ impl Launch {
         command
     }
 
-    /// True if the command line names the server, not just a wrapper of it.
+    /// Returns true if the command line names the server's executable, not just a wrapper.
     pub(super) fn names_server(&self) -> bool {
         self.position(&self.expanded()).is_some()
     }
 
-    /// True if no script stands between the command line and the server, so that all settings are visible.
+    /// Returns true if the server is not started through a script or container, so all of its settings are visible.
     pub(super) fn is_direct(&self) -> bool {
         self.names_server() && self.inline_script().is_none() && !self.is_in_container()
     }
@@ -52,21 +52,22 @@ impl Launch {
             .any(|word| CONTAINERS.contains(&file_name(word)) && !Path::new(word).is_dir())
     }
 
-    /// The words before the server's executable.
+    /// Returns the wrapper command: the arguments that precede the server's executable.
     pub(super) fn wrapper(&self) -> Vec<String> {
         let mut words = self.expanded();
         words.truncate(self.position(&words).unwrap_or(0));
         words
     }
 
-    /// The server's arguments. An unknown wrapper is assumed to pass on its own.
+    /// Returns the server's arguments. An unknown wrapper is assumed to forward its own arguments to the server.
     pub(super) fn arguments(&self) -> Vec<String> {
         let words = self.expanded();
         let first = self.position(&words).unwrap_or(0) + 1;
         words.into_iter().skip(first).collect()
     }
 
-    /// The last flag with one of these names: one or two dashes, then `=VALUE` or the next word. A bare flag is `true`.
+    /// Returns the last flag with one of these names. Accepts one or two dashes, and a value after `=` or in the next
+    /// argument. A flag without a value is `true`.
     pub(super) fn flag(&self, names: &[&str]) -> Option<Setting> {
         let words = self.arguments();
         words.iter().enumerate().rev().find_map(|(at, word)| {
@@ -77,7 +78,7 @@ impl Launch {
         })
     }
 
-    /// A variable that is set and not empty, in the environment or as in `env NAME=VALUE server`.
+    /// Returns a non-empty environment variable, whether inherited or set as in `env NAME=VALUE server`.
     pub(super) fn variable(&self, name: &str) -> Option<Setting> {
         let prefix = format!("{name}=");
         let assigned =
@@ -103,7 +104,7 @@ impl Launch {
         self.words.push(word.into());
     }
 
-    /// Makes the argument that names the file `old` name `new` instead.
+    /// Replaces the path `old` with `new` in the argument that contains it.
     pub(super) fn redirect(&mut self, old: &str, new: &Path) -> Result<(), ExecError> {
         for word in self.words.iter_mut().rev() {
             let prefix = word.to_str().and_then(|word| word.strip_suffix(old));
@@ -118,7 +119,7 @@ impl Launch {
         Err(refuse(cause, "name the file on the command line and pass it on with \"$@\""))
     }
 
-    /// The text of the shell script that runs the server, without comment lines.
+    /// Returns the text of the shell script that runs the server, without comment lines.
     pub(super) fn script(&self) -> Option<String> {
         let text = self.inline_script().map(|(_, text)| text).or_else(|| self.script_file())?;
         let lines: Vec<&str> = text.lines().filter(|line| !line.trim_start().starts_with('#')).collect();
@@ -126,7 +127,8 @@ impl Launch {
         words.any(|word| self.is_program(word)).then(|| lines.join("\n"))
     }
 
-    /// Refuses a shell script that never reads its arguments, unless it has `substitute` and so does not need them.
+    /// Rejects a wrapper script that ignores its arguments, unless it contains `substitute`, which shows that it
+    /// supplies the cluster settings itself.
     pub(super) fn require_forwarding(&self, substitute: &str) -> Result<(), ExecError> {
         let marks = ["$@", "${@", "$*", "${*", "$1", "${1", "$2", substitute];
         if self.script().is_none_or(|script| marks.iter().any(|mark| script.contains(mark))) {
@@ -138,7 +140,7 @@ impl Launch {
         ))
     }
 
-    /// The path of the server's executable.
+    /// Returns the path of the server's executable.
     pub(super) fn executable(&self) -> Option<PathBuf> {
         let words = self.expanded();
         self.locate(&words[self.position(&words)?])
@@ -160,7 +162,8 @@ impl Launch {
         self.programs.contains(&file_name(word)) && !word.contains('=')
     }
 
-    /// The index of the server's executable. A user or a directory may have the same name, as in `sudo -u etcd`.
+    /// Returns the index of the server's executable in `words`. Skips users and directories with the same name, as in
+    /// `sudo -u etcd`.
     fn position(&self, words: &[String]) -> Option<usize> {
         (0..words.len()).find(|&at| {
             let previous = at.checked_sub(1).map_or("", |before| &words[before]);
@@ -172,7 +175,7 @@ impl Launch {
         })
     }
 
-    /// The index and text of the script in `sh -c SCRIPT`.
+    /// Returns the argument index and the text of the script in `sh -c SCRIPT`.
     fn inline_script(&self) -> Option<(usize, String)> {
         let words = self.texts();
         let shell = words.iter().position(|word| SHELLS.contains(&file_name(word)) || word == "su")?;
@@ -195,7 +198,7 @@ impl Launch {
         (by_shell || is_shell).then_some(text)
     }
 
-    /// The words, with an inline script replaced by its command that runs the server.
+    /// Returns the command line, with any `sh -c` script replaced by the command in it that runs the server.
     fn expanded(&self) -> Vec<String> {
         let words = self.texts();
         let Some((at, script)) = self.inline_script() else { return words };

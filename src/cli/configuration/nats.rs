@@ -14,7 +14,7 @@ pub(super) const PROGRAMS: &[&str] = &["nats-server"];
 const STORE: &[&str] =
     &["jetstream.store_dir", "jetstream.storedir", "jetstream.store", "store_dir", "storedir"];
 
-/// Makes NATS read the generated file, followed by the user's if there is one.
+/// Makes NATS read the generated file, followed by the user's configuration file if there is one.
 pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
     let generated = Outline::of(start, &[start.path])?;
     let Some(named) = start.launch.flag(&["c", "config"]) else {

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::cli::error::ExecError;
 
-/// Bounds nested blocks and includes, and so ends an include cycle.
+/// The maximum nesting depth of blocks and includes, which also stops include cycles.
 const MAX_DEPTH: usize = 32;
 
 /// Settings by lowercase dotted key. As in NATS, a repeated key replaces the whole earlier value, also a block.
@@ -19,14 +19,14 @@ pub(super) struct Outline {
 }
 
 impl Outline {
-    /// Reads these files, one after another.
+    /// Parses the files in order into one set of settings.
     pub(super) fn of(start: &Start<'_>, files: &[&Path]) -> Result<Self, ExecError> {
         let mut outline = Self::default();
         files.iter().try_for_each(|file| outline.include(start, file, "", 0))?;
         Ok(outline)
     }
 
-    /// The first of these keys that is set.
+    /// Returns the setting for the first of `keys` that is set.
     pub(super) fn get(&self, keys: &[&str]) -> Option<Setting> {
         keys.iter().find_map(|key| self.settings.get(*key)).cloned()
     }
@@ -90,7 +90,7 @@ impl Outline {
     }
 }
 
-/// Splits into brackets, keys and values, and drops comments and separators.
+/// Splits configuration text into brackets, keys and values, and drops comments and separators.
 fn tokens(mut text: &str) -> Vec<&str> {
     let (mut tokens, mut open, mut is_value) = (Vec::new(), Vec::new(), false);
     loop {

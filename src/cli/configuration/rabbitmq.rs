@@ -111,7 +111,8 @@ fn check_discovery(start: &Start<'_>, variables: &Variables, extra: &str) -> Res
     }
 }
 
-/// Adds the user's settings to the generated ones. The user's win, except for cluster formation.
+/// Merges the user's settings with the generated ones. The user's settings take precedence, except for cluster
+/// formation.
 fn merge(start: &mut Start<'_>, file: &Path) -> Result<(), ExecError> {
     let generated = std::mem::take(&mut start.text);
     let mut ours: Vec<&str> = generated.lines().collect();

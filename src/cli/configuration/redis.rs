@@ -10,9 +10,9 @@ use super::{
 use crate::cli::error::ExecError;
 
 pub(super) const PROGRAMS: &[&str] = &["redis-server", "valkey-server"];
-/// Begins a merged file. `CONFIG REWRITE` preserves comments.
+/// The comment line that marks a merged file. It survives `CONFIG REWRITE`, which preserves comments.
 const MERGED: &str = "# Merged by chronik-agent from the user's file and the cluster settings.";
-/// Ends an include cycle.
+/// The maximum include depth, which stops include cycles.
 const MAX_DEPTH: usize = 16;
 
 /// Makes Redis read the generated file. The user's file is copied into it, because Redis rewrites the file it was started with.
@@ -48,7 +48,7 @@ pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
 
 fn merge(start: &mut Start<'_>, file: &Path, generated: &Directives) -> Result<(), ExecError> {
     let mut own = Directives::of(start, Some(file), &[])?;
-    // Values of the stock redis.conf, which express no choice.
+    // Ignore the defaults of the stock redis.conf, which are not a deliberate choice by the user.
     let stock = [("dir", "./"), ("port", "6379")];
     own.all.retain(|(key, setting)| !stock.contains(&(key.as_str(), setting.value.as_str())));
     check(start, &own, generated)?;

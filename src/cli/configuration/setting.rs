@@ -21,12 +21,12 @@ impl Setting {
         Self { origin: format!("`{key}` in {}", file.display()), value: value.into() }
     }
 
-    /// False if a shell or a template has yet to expand the value, so that it cannot be checked.
+    /// Returns false if a shell or a template has yet to expand the value, in which case it cannot be checked.
     pub(super) fn is_literal(&self) -> bool {
         !["$", "`", "{{", "{%"].iter().any(|mark| self.value.contains(mark))
     }
 
-    /// Refuses any value but `expected`.
+    /// Fails if the setting has a literal value other than `expected`.
     pub(super) fn require(&self, expected: &str) -> Result<(), ExecError> {
         if !self.is_literal() || self.value == expected {
             return Ok(());
@@ -34,7 +34,7 @@ impl Setting {
         Err(refuse(format!("{self}, but the agent expects {expected:?}"), "remove the setting"))
     }
 
-    /// Refuses any port but the one that the agent announces as `endpoint`.
+    /// Fails if the setting's port differs from `port`, which the agent advertises for `endpoint`.
     pub(super) fn require_port(&self, endpoint: &str, port: &str) -> Result<(), ExecError> {
         // Only the port is shown, because a URL may hold credentials.
         let found = split_address(self.value.rsplit('@').next().unwrap_or_default()).1;
@@ -45,7 +45,7 @@ impl Setting {
         Err(refuse(format!("{} has port {found}, but the agent announces port {port}", self.origin), &fix))
     }
 
-    /// Refuses any secret but `expected`, without showing either.
+    /// Fails if the setting differs from the secret `expected`. The error reveals neither value.
     pub(super) fn require_secret(&self, expected: &str) -> Result<(), ExecError> {
         if self.value == expected {
             return Ok(());
@@ -54,7 +54,8 @@ impl Setting {
         Err(refuse(cause, "remove the setting, or put the same value in that file"))
     }
 
-    /// The refusal of a setting that chooses the cluster's members. The value may hold credentials and is not shown.
+    /// Returns the error for a setting that would override the agreed membership. Omits the value, which may contain
+    /// credentials.
     pub(super) fn overrides_membership(&self) -> ExecError {
         refuse(format!("{} would override the membership that the agents decided", self.origin), "remove it")
     }
@@ -66,13 +67,13 @@ impl fmt::Display for Setting {
     }
 }
 
-/// A configuration error, which has exit code 64.
+/// Builds a configuration error from a cause and a fix. It results in exit code 64.
 pub(super) fn refuse(cause: impl fmt::Display, fix: &str) -> ExecError {
     // The public variant holds a static string, and the process exits after printing it.
     ExecError::Usage(format!("cannot start the server: {cause}; {fix}").leak())
 }
 
-/// The absolute path without links or `..`. It need not exist.
+/// Returns the absolute path with symlinks and `..` resolved. The path need not exist.
 pub(super) fn resolve(path: impl AsRef<Path>) -> PathBuf {
     let mut resolved = std::env::current_dir().unwrap_or_default();
     for part in path.as_ref().components() {
@@ -86,7 +87,7 @@ pub(super) fn resolve(path: impl AsRef<Path>) -> PathBuf {
     resolved
 }
 
-/// Splits `[HOST:]PORT`.
+/// Splits `[HOST:]PORT` into host and port.
 pub(super) fn split_address(address: &str) -> (&str, &str) {
     address.rsplit_once(':').unwrap_or(("", address))
 }

@@ -13,12 +13,14 @@ use crate::cli::{error::ExecError, template::Filler};
 #[derive(Debug, Clone)]
 pub(super) struct Attested {
     pub(super) dir: PathBuf,
-    /// True if a driver reads the data at fixed paths. Otherwise any file counts, also in a subdirectory.
+    /// True if a driver reads the data at fixed paths, so the server must use exactly this directory. Otherwise a
+    /// subdirectory is accepted too.
     pub(super) is_exact: bool,
 }
 
 impl Attested {
-    /// Refuses a data directory whose loss the agent would not notice.
+    /// Rejects a data directory setting that points outside the reported directory, where the agent would not notice
+    /// data loss.
     pub(super) fn check(&self, setting: &Setting) -> Result<(), ExecError> {
         let (used, attested) = (resolve(&setting.value), resolve(&self.dir));
         if !setting.is_literal() || used == attested || !self.is_exact && used.starts_with(attested) {
@@ -29,7 +31,7 @@ impl Attested {
     }
 }
 
-/// One built-in template being applied. Nothing is written until all templates have been accepted.
+/// The working state for applying one built-in template. Nothing is written until all templates have been accepted.
 pub(super) struct Start<'a> {
     pub(super) launch: &'a mut Launch,
     pub(super) filler: &'a Filler,
@@ -39,7 +41,7 @@ pub(super) struct Start<'a> {
     pub(super) path: &'a Path,
     /// The content of the generated file.
     pub(super) text: String,
-    /// True if the server maintains the generated file by now, so that `text` was read from it and is not written back.
+    /// True if the server now maintains the generated file, so `text` was read from that file and is not written back.
     pub(super) is_kept: bool,
     /// The other files to write.
     pub(super) files: &'a mut Vec<Rendered>,
@@ -81,7 +83,8 @@ impl Start<'_> {
         self.notes.push(format!("{} is superseded by the cluster settings", setting.origin));
     }
 
-    /// Starts a server that rewrites its own file with the generated one instead of `file`.
+    /// Replaces the user's `file` with the generated copy on the command line, for a server that rewrites its
+    /// configuration file.
     pub(super) fn use_copy_of(&mut self, file: &str) -> Result<(), ExecError> {
         let path = self.path.display();
         self.notes

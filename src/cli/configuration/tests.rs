@@ -229,7 +229,8 @@ fn chronik_starts_from_a_merged_file() {
     ]);
 }
 
-/// The first of two founders. In commands, files and results, `~` stands for its directory, and `~/own` is the user's file.
+/// A test host that is the first of two founders. In commands, files and results, `~` stands for its directory, and
+/// `~/own` is the user's configuration file.
 struct Host {
     kind: Kind,
     dir: PathBuf,
@@ -283,7 +284,8 @@ impl Host {
         self.shorten(&plan.launch.words.join(OsStr::new(" ")).to_string_lossy())
     }
 
-    /// Checks rows of a command, the user's file and the beginning of the cause.
+    /// Asserts that each case is rejected. A case is a command, the user's configuration file and the expected start of
+    /// the error.
     fn refuses(&self, cases: &[(&str, &str, &str)]) {
         for (command, own, cause) in cases {
             let error = self.plan(command, own).err().map(|error| self.shorten(&error.to_string()));

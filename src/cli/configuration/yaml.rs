@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 use serde_json::{Map, Value};
 
-/// Bounds the recursion; etcd's settings are three levels deep.
+/// The maximum nesting depth, which limits recursion. etcd's settings are three levels deep.
 const MAX_DEPTH: usize = 32;
 const NULLS: &[&str] = &["", "~", "null", "Null", "NULL"];
 
@@ -28,7 +28,7 @@ impl Document {
         }
     }
 
-    /// The value of a key, unless it is null or empty. A list is joined with commas.
+    /// Returns the value of a key, unless it is null or empty. A list is joined with commas.
     pub(super) fn get(&self, key: &str) -> Option<String> {
         let value = self.0.get(key)?;
         // etcd 3.6 nests the discovery endpoints in `discovery-config`.
@@ -96,7 +96,7 @@ fn mapping(children: &[Value]) -> Value {
     Value::Object(map)
 }
 
-/// The text that follows `key:` or `-`. `newline` includes the indentation.
+/// Renders `value` as the YAML text that follows `key:` or `-`. `newline` includes the indentation.
 fn block(value: &Value, newline: &str) -> String {
     let entry = |head: &str, value| format!("{newline}{head}{}", block(value, &format!("{newline}  ")));
     let head = |key: &str| {

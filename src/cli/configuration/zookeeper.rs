@@ -41,7 +41,8 @@ pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
     start.use_copy_of(&word)
 }
 
-/// Refuses to resume from snapshots alone: the server would vote without writes that it has acknowledged.
+/// Refuses to resume from snapshots without the transaction log, because the server would vote while missing writes
+/// that it has acknowledged.
 fn check_log_dir(start: &Start<'_>, properties: &Properties) -> Result<(), ExecError> {
     let applies = start.has_data && !start.filler.recovers() && !start.launch.is_in_container();
     match properties.get("dataLogDir") {
@@ -53,7 +54,7 @@ fn check_log_dir(start: &Start<'_>, properties: &Properties) -> Result<(), ExecE
     }
 }
 
-/// The argument that names a configuration file, and that file.
+/// Returns the argument that names ZooKeeper's configuration file, and the path that it resolves to.
 fn named_file(start: &Start<'_>) -> Option<(String, PathBuf)> {
     let arguments = start.launch.arguments();
     let action =

@@ -13,10 +13,10 @@ use crate::cli::{
 
 const DEFAULT: &str = "./data";
 
-/// The directory to attest and to pass to the template, given the one that the command line names.
+/// Chooses the data directory to report to the agent and pass to the template, given the one named on the command line.
 ///
-/// In the first release `--attest` did not change the template's default. A server that was set up that way keeps its data in
-/// `./data`, and must not be restarted on the attested directory, where it would find none.
+/// In the first release `--attest` did not change the template's default. A server that was set up that way keeps its
+/// data in `./data`, and must not be restarted on the `--attest` directory, where it would find none.
 pub(super) fn choose(
     named: Option<PathBuf>,
     configuration: &Configuration,
@@ -35,13 +35,14 @@ pub(super) fn choose(
     Ok(Some(DEFAULT.into()))
 }
 
-/// True if the file from the previous start names the default directory.
+/// Returns true if the configuration file from the previous start names the default data directory.
 fn uses_default(file: &Path) -> bool {
     let table = read_previous(file).parse::<toml::Table>().ok();
     table.is_some_and(|table| table.get("data_dir").and_then(toml::Value::as_str) == Some(DEFAULT))
 }
 
-/// True if the default directory has data and `named` has none of its own. Data that was copied to `named` is used there.
+/// Returns true if the default directory has data and `named` has none of its own. If the data was copied to `named`,
+/// that copy is used.
 fn keeps_default(named: &Path, outputs: &[PathBuf]) -> bool {
     let has_data = |dir: &Path| data_dir::has_data(dir, outputs).ok();
     let Ok(default) = fs::canonicalize(DEFAULT) else { return false };

@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// A server that has just started is given ten seconds to list its members.
+/// The number of retries, totalling ten seconds, while a newly started server reports no members.
 const RETRIES: u32 = 20;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
