@@ -1,4 +1,4 @@
-//! The local HTTP API: it reads snapshots and sends requests through a `Handle`, and knows nothing else of the agent.
+//! Serves the local HTTP API. It accesses the agent only through a `Handle`, by reading snapshots and sending commands.
 
 mod about;
 mod act;
@@ -62,9 +62,11 @@ use crate::{configuration::Configuration, descriptors, handle::Handle};
 
 pub use crate::compat::http::*;
 
-/// Answers on all `listeners` until `shutdown` completes, then ends long polls, lets answers in flight finish, and
-/// removes socket files. Clients need the token, if there is one, to change something and on exposed listeners.
-/// Returns early only if a listener's task fails.
+/// Serves the API on all `listeners` until `shutdown` completes. Then ends long polls, lets in-flight responses finish,
+/// and removes socket files. Returns early only if a listener's task fails.
+///
+/// If a token is configured, it is required for writes, and on exposed listeners also for reads other than the health
+/// probes.
 pub async fn serve(
     listeners: Vec<Listener>,
     handle: Handle,

@@ -1,4 +1,4 @@
-//! This agent itself: `GET /v1/self`, `GET /v1/info`, and the probes `/livez` and `/readyz`.
+//! Handles `GET /v1/self`, `GET /v1/info`, and the health probes `/livez` and `/readyz`.
 
 use axum::{
     extract::State,
@@ -91,7 +91,7 @@ pub(super) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -
         founding: founding::summary(&snapshot.founding),
         counters: snapshot.counters,
     });
-    // The counters change without the index.
+    // Derive the ETag from the body, because the counters change without increasing the index.
     Ok(Answer::by_content(index(&snapshot), body).to_client(&headers))
 }
 
@@ -111,13 +111,13 @@ fn encryption(snapshot: &Snapshot) -> api::keys::Encryption {
     }
 }
 
-/// Liveness: the process runs.
+/// Handles the liveness probe, which succeeds whenever the process responds.
 pub(super) async fn livez() -> &'static str {
     "ok\n"
 }
 
-/// Readiness: the API answers, the state is loaded, and the agent is not leaving. Quorum is no part of it: a probe on
-/// quorum deadlocks a rollout.
+/// Handles the readiness probe, which succeeds if the agent has loaded its state and is not leaving. It does not check
+/// quorum, because that would deadlock a rolling deployment.
 pub(super) async fn readyz(State(api): State<Api>) -> Response {
     if api.handle.snapshot().leaving {
         let leaving = Problem::new(StatusCode::SERVICE_UNAVAILABLE, "the agent is leaving");

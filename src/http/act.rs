@@ -1,4 +1,4 @@
-//! Requests that act on the agent itself and its view: `POST /v1/join`, `POST /v1/leave` and `DELETE /v1/members/{id}`.
+//! Handles the gossip membership operations: `POST /v1/join`, `POST /v1/leave` and `DELETE /v1/members/{id}`.
 
 use std::net::SocketAddr;
 
@@ -45,7 +45,7 @@ pub(super) async fn leave(State(api): State<Api>) -> Result<Response, Problem> {
     Ok(done(json(&api::LeaveAnswer { left: true })))
 }
 
-/// Forgets a failed or left member; a living one is refused.
+/// Removes a failed or left member from the member list. Refuses to remove a live member.
 pub(super) async fn forget(
     State(api): State<Api>,
     Person(by): Person,

@@ -1,4 +1,4 @@
-//! The parts that all `GET` answers share: an index, an entity tag, and times computed from the snapshot.
+//! Provides what `GET` responses have in common: the change index, the ETag, and timestamps computed from the snapshot.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
@@ -20,50 +20,50 @@ use crate::{
     snapshot::{About, Snapshot},
 };
 
-/// The time of day of a moment on the core's monotonic clock.
+/// Converts an instant on the core's monotonic clock to a wall-clock timestamp.
 pub(super) fn time(about: &About, at: Instant) -> Time {
-    // Only a wall clock set to before year -9999 or after 9999 has no such time; the epoch shows that well enough.
+    // The conversion fails only for a clock outside the years -9999 to 9999; fall back to the Unix epoch.
     Time(about.started.wall_at(at).try_into().unwrap_or_default())
 }
 
-/// The age of a moment when the snapshot was taken.
+/// Returns the time between `at` and the moment the snapshot was taken.
 pub(super) fn age(snapshot: &Snapshot, at: Instant) -> Duration {
     snapshot.taken.saturating_duration_since(at)
 }
 
-/// A good answer, before the client's own copy is taken into account.
+/// A successful `GET` response, before `If-None-Match` is evaluated.
 #[derive(Debug)]
 pub(super) struct Answer {
-    /// Grows with every change.
+    /// The change index for long polling, which increases whenever the resource changes.
     index: u64,
-    /// Entity tag: differs between any two states of this resource.
+    /// The ETag, which differs between any two states of the resource.
     tag: String,
-    /// The JSON.
+    /// The JSON response body.
     body: Bytes,
 }
 
 impl Answer {
-    /// An answer that changes when its index does, apart from details such as ages.
+    /// Creates a response whose ETag is derived from `index`, so changes to details such as ages do not invalidate it.
     pub(super) fn new(snapshot: &Snapshot, index: u64, body: Bytes) -> Self {
-        // The epoch tells indexes of one start from those of the next.
+        // Include the epoch, because indexes begin again when the agent restarts.
         let tag = format!("{}-{index}", snapshot.about.epoch);
         Self { index, tag, body }
     }
 
-    /// An answer whose details change without its index, and whose clients want the new ones.
+    /// Creates a response whose ETag is a hash of the body, for a resource that changes without increasing its index.
     pub(super) fn by_content(index: u64, body: Bytes) -> Self {
         let mut hasher = DefaultHasher::new();
         body.hash(&mut hasher);
         Self { index, tag: format!("{:016x}", hasher.finish()), body }
     }
 
-    /// This answer, for a resource that also changes with `more`.
+    /// Appends `more` to the ETag, for a resource that also depends on state not covered by its index.
     pub(super) fn tagged(mut self, more: &str) -> Self {
         self.tag = format!("{}-{more}", self.tag);
         self
     }
 
-    /// The response: 304 if the client has this state already.
+    /// Builds the HTTP response, which is 304 Not Modified if the request's `If-None-Match` matches the ETag.
     pub(super) fn to_client(&self, request: &HeaderMap) -> Response {
         let etag = ["W/\"", &self.tag, "\""].concat();
         let known = request
@@ -90,7 +90,7 @@ impl Answer {
     }
 }
 
-/// The part of an entity tag that a weak comparison looks at (RFC 9110, 8.8.3.2).
+/// Strips the `W/` prefix from an ETag for weak comparison (RFC 9110, 8.8.3.2).
 fn opaque(tag: &str) -> &str {
     let tag = tag.trim();
     tag.strip_prefix("W/").unwrap_or(tag)

@@ -1,4 +1,4 @@
-//! The bodies of requests: JSON, bounded in size and time. A refusal names the shape that is wanted.
+//! Reads JSON request bodies with a size limit and a timeout. Error responses show an example of the expected body.
 
 use axum::{
     body::{Body, to_bytes},
@@ -19,7 +19,7 @@ use super::{
 /// Length limit of a parser error, which may quote most of the body.
 const ERROR_MAX: usize = 600;
 
-/// Reads a request; `shape` tells a client whose body does not read what to send instead.
+/// Reads and parses a JSON request body. `shape` is an example of a valid body, which is included in error responses.
 pub(super) async fn read<T: DeserializeOwned>(
     headers: &HeaderMap,
     body: Body,
@@ -34,8 +34,8 @@ pub(super) async fn read<T: DeserializeOwned>(
     })
 }
 
-/// Refuses a body that is not declared as JSON: a browser sends other content types across origins without asking the
-/// server first.
+/// Rejects a body that is not declared as JSON. This prevents cross-site request forgery, because browsers send some
+/// other content types cross-origin without a CORS preflight.
 fn require_json(headers: &HeaderMap) -> Result<(), Problem> {
     let kind = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or("");
     let kind = kind.split(';').next().unwrap_or("").trim();
@@ -64,6 +64,6 @@ async fn receive(headers: &HeaderMap, body: Body, shape: &str) -> Result<Bytes, 
         Problem::new(StatusCode::REQUEST_TIMEOUT, detail)
     };
     let read = tokio::time::timeout(BODY_WITHIN, to_bytes(body, BODY_MAX)).await.map_err(slow)?;
-    // Two failures are left: a body without a declared length that grows too large, and a client that goes away.
+    // The remaining failures are an oversized body without a declared length, and a client that has disconnected.
     read.map_err(|_| too_large())
 }

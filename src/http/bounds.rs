@@ -1,58 +1,61 @@
-//! The bounds of the API: the size of a request, the time it may take, and the number of clients at once.
+//! Defines the API's limits on request size, timeouts and concurrent clients.
 
 use std::time::Duration;
 
-/// Largest body of a request in bytes: the longest list of addresses to join takes about 4 KiB.
+/// The maximum size of a request body, in bytes. The longest list of addresses to join takes about 4 KiB.
 pub(super) const BODY_MAX: usize = 64 * 1024;
-/// Time allowed for a body to arrive: as long as for the head.
+/// The timeout for receiving a request body, which equals the timeout for the headers.
 pub(super) const BODY_WITHIN: Duration = HEAD_WITHIN;
-/// Largest head of a request in bytes: a long query and a token take about 2 KiB, the cookies that a browser keeps for
-/// `localhost` some more.
+/// The maximum size of the request line and headers, in bytes. A long query and a token take about 2 KiB; the rest
+/// allows for a browser's `localhost` cookies.
 pub(super) const HEAD_MAX: usize = 16 * 1024;
-/// Most headers of a request.
+/// The maximum number of headers in a request.
 pub(super) const HEADERS_MAX: usize = 64;
-/// Time allowed for the head of a request to arrive: a slower client only occupies a connection.
+/// The timeout for receiving the request headers, so that a slow client cannot hold a connection indefinitely.
 pub(super) const HEAD_WITHIN: Duration = Duration::from_secs(10);
-/// Number of clients from which on each new one sends the eldest away: whoever has a hundred connections open and asks nothing
-/// shuts nobody out, and those who wait for a change are never so many by chance.
+/// The number of connections at which each new one evicts the oldest, so that a client with many idle connections
+/// cannot lock others out. Ordinary long polling stays below this number.
 pub(super) const CROWD: usize = 32;
-/// Time for the head of whoever is sent away and has not asked yet.
+/// The grace period in which an evicted connection that has sent no request yet may still send one.
 pub(super) const HEAD_WITHIN_CROWD: Duration = Duration::from_secs(1);
-/// Time for which a client may leave an answer unread before the connection is closed.
+/// The write timeout: a connection is closed if its client reads nothing of the response for this long.
 pub(super) const WRITE_STALL_MAX: Duration = Duration::from_secs(10);
-/// Time allowed for answers in flight at the end; with the steps after it, a graceful stop stays within its 3 s.
+/// The time allowed for in-flight responses at shutdown. It keeps the whole graceful shutdown within its 3 s limit.
 pub(super) const DRAIN_MAX: Duration = Duration::from_secs(1);
-/// Bytes of an answer that are not counted: nearly all are shorter.
+/// The size in bytes up to which a response is exempt from the quota on unread responses. Nearly all responses are
+/// smaller.
 pub(super) const UNCOUNTED_MAX: u64 = 64 * 1024;
-/// Bytes of longer answers that clients have not taken yet: four lists of 16,384 members.
+/// The maximum total size in bytes of large responses that clients have not read yet: enough for four lists of 16,384
+/// members.
 pub(super) const UNTAKEN_MAX: usize = 32 << 20;
-/// Most addresses in one join.
+/// The maximum number of addresses in one join request.
 pub(super) const JOIN_ADDRS_MAX: usize = 64;
-/// The longest wait for a change, as in Consul's blocking queries.
+/// The maximum duration of a long poll, as in Consul's blocking queries.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(600);
-/// The wait of a request with an index and no `wait`: shorter than the idle time-outs of common proxies (60 s).
+/// The default duration of a long poll without `wait`. It is shorter than the 60 s idle timeout of common proxies.
 pub(super) const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 
-/// Most connections of one kind, see [`Capacity::connections`].
+/// The maximum number of connections, separately for local and exposed listeners. See [`Capacity::connections`].
 const CONNECTIONS_MAX: usize = 1024;
-/// Divisor of the file descriptor limit: a quarter of the descriptors may be connections of one kind, since gossip and
-/// the state directory need theirs.
+/// The divisor applied to the file descriptor limit. Local and exposed connections may each use a quarter, which leaves
+/// descriptors for gossip and the state directory.
 const CONNECTION_SHARE: u64 = 4;
-/// Most requests that wait for a change.
+/// The maximum number of concurrent long polls.
 const LONG_POLLS_MAX: usize = 512;
 
-/// The number of clients at once, under the file descriptor limit of this process.
+/// The API's concurrency limits, derived from the process's file descriptor limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Capacity {
-    /// Open connections of one kind, over all its listeners; further ones wait in the system's queue. There are two
-    /// kinds, from this host and from elsewhere, so that clients elsewhere never shut out the server beside the agent.
+    /// The maximum number of open connections; further ones wait in the listen backlog. Local and exposed listeners
+    /// have separate pools of this size, so remote clients cannot lock out the local server.
     pub(super) connections: usize,
-    /// Requests that wait for a change: at most half of the connections, so that waiting never shuts out asking.
+    /// The maximum number of concurrent long polls. It is at most half of the connections, so long polls cannot starve
+    /// other requests.
     pub(super) long_polls: usize,
 }
 
 impl Capacity {
-    /// The capacity of a process that may open this many file descriptors.
+    /// Computes the limits for a process that may open this many file descriptors.
     pub(super) fn of(descriptors: u64) -> Self {
         let share = usize::try_from(descriptors / CONNECTION_SHARE).unwrap_or(CONNECTIONS_MAX);
         let connections = share.min(CONNECTIONS_MAX);

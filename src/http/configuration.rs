@@ -1,4 +1,4 @@
-//! `GET /v1/config`, and changes of it while the agent runs: `POST /v1/config/reload` and `/v1/config/set`.
+//! Handles `GET /v1/config`, and run-time changes through `POST /v1/config/reload` and `POST /v1/config/set`.
 
 use axum::{
     body::Body,
@@ -48,12 +48,12 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
     Ok(Answer::by_content(*readings, body).to_client(&headers))
 }
 
-/// Reads the file again.
+/// Reloads the configuration file and returns the changes.
 pub(super) async fn reload(State(api): State<Api>) -> Result<Response, Problem> {
     change(&api, Wanted::Reading).await
 }
 
-/// Sets tags and the level of the log, until the process ends.
+/// Sets tags and the log level until the agent restarts.
 pub(super) async fn set(State(api): State<Api>, headers: HeaderMap, body: Body) -> Result<Response, Problem> {
     let SetRequest { tags, log_level } = read(&headers, body, SET_SHAPE).await?;
     for (key, value) in &tags {

@@ -1,5 +1,5 @@
-//! The contract: what clients send to each endpoint and get from it, as an OpenAPI document. It is made of the shapes in `api`, so that
-//! it cannot differ from what is sent.
+//! Generates the OpenAPI document from the route table. The schemas are derived from the types in `api`, so they always
+//! match the actual requests and responses.
 
 use axum::{http::Method, routing::MethodRouter};
 use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
@@ -8,33 +8,33 @@ use serde_json::{Map, Value, json};
 use super::state::Api;
 use crate::api;
 
-/// Place of the schemas in the document.
+/// The JSON pointer to the schema definitions in the OpenAPI document.
 const SCHEMAS: &str = "/components/schemas";
 
-/// Adds the schema of one type, and returns a reference to it.
+/// A function that registers one type's schema and returns a reference to it.
 type Shape = fn(&mut SchemaGenerator) -> Schema;
 
-/// One endpoint: a method on a path, its handler, and what clients send and get.
+/// An API endpoint: its method, path, handler, and request and response schemas.
 pub(super) struct Route {
     pub(super) method: Method,
     pub(super) path: &'static str,
     pub(super) meaning: &'static str,
     pub(super) handler: MethodRouter<Api>,
-    /// Keys of its query.
+    /// The query parameters that the endpoint accepts.
     query: Vec<&'static str>,
     takes: Option<Shape>,
     answers: Answer,
 }
 
-/// The body of an answer that is no error.
+/// The body type of a successful response.
 enum Answer {
     Json(Shape),
-    /// Of this media type.
+    /// A text body with this media type.
     Text(&'static str),
 }
 
 impl Route {
-    /// An endpoint that takes nothing and answers with plain text, unless more is said.
+    /// Creates an endpoint with no request body and a plain-text response. The builder methods change these defaults.
     pub(super) fn new(
         method: Method,
         path: &'static str,
@@ -65,7 +65,7 @@ impl Route {
         self
     }
 
-    /// Makes it an endpoint that can wait for a change.
+    /// Declares the long-polling query parameters `index` and `wait` for this endpoint.
     pub(super) fn polls(self) -> Self {
         self.asks(&["index", "wait"])
     }
@@ -98,7 +98,7 @@ impl Route {
     }
 }
 
-/// The document about these endpoints.
+/// Builds the OpenAPI document for `routes`.
 pub(super) fn document(routes: &[Route]) -> Value {
     let settings = SchemaSettings::draft2020_12().with(|settings| {
         settings.definitions_path = SCHEMAS.into();

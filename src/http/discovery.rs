@@ -1,4 +1,4 @@
-//! `GET /v1/discovery`: the last answer of each provider.
+//! Handles `GET /v1/discovery`, which returns the latest result of each seed provider.
 
 use axum::{
     extract::State,

@@ -1,5 +1,7 @@
-//! `GET /v1/events`: changes as Server-Sent Events. There is no history: the present state is compared with the one that
-//! the client was told last. A client that reads slowly gets fewer events later, and never out of order.
+//! Handles `GET /v1/events`, which streams changes as Server-Sent Events.
+//!
+//! No history is kept: events are the difference between the current state and the state last sent to the client. A
+//! slow client receives fewer, coalesced events, but never out of order.
 
 use std::{collections::VecDeque, convert::Infallible, sync::Arc, time::Duration};
 
@@ -22,9 +24,9 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// Time after which a client that was cut off comes back.
+/// The delay after which a disconnected client should reconnect.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Interval of comments while nothing changes, so that both ends notice when the other is gone.
+/// The interval between keep-alive comments on an idle stream, so that both ends detect a dead connection.
 const HEARTBEAT: Duration = Duration::from_secs(15);
 
 pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
@@ -41,11 +43,11 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
         Some((Ok::<_, Infallible>(event), listener))
     });
     let events = Sse::new(events).keep_alive(KeepAlive::new().interval(HEARTBEAT));
-    // nginx would keep the events until it has some kilobytes.
+    // Disable nginx's response buffering, which would hold events back until several kilobytes accumulate.
     Ok(([("x-accel-buffering", "no")], events).into_response())
 }
 
-/// A client that listens, with the events that it has not read yet.
+/// A subscriber to the event stream, with the events that it has not read yet.
 struct Listener {
     api: Api,
     told: Told,
@@ -54,7 +56,7 @@ struct Listener {
 }
 
 impl Listener {
-    /// The next event; `None` once the server stops.
+    /// Waits for the next event. Returns `None` once the HTTP server is shutting down.
     async fn next(&mut self) -> Option<Event> {
         loop {
             if let Some(event) = self.pending.pop_front() {
@@ -70,8 +72,8 @@ impl Listener {
     }
 }
 
-/// The state as a client was told it: the members themselves, and the indexes of quorum and decision. `None` is told in
-/// whole.
+/// The state last sent to a subscriber: the member list, and the indexes of the quorum and the bootstrap decision. A
+/// part that is `None` is sent in full.
 #[derive(Debug, Default)]
 struct Told {
     members: Option<Arc<Membership>>,
@@ -80,8 +82,8 @@ struct Told {
 }
 
 impl Told {
-    /// The state as told to a client that comes back with `Last-Event-ID`. A client of an earlier start of the agent is
-    /// told everything again.
+    /// Restores the state last sent to a reconnecting client from its `Last-Event-ID`. If the agent has restarted
+    /// since, the client receives the full state again.
     fn of(headers: &HeaderMap, now: &Snapshot) -> Self {
         let id = headers.get("last-event-id").and_then(|id| id.to_str().ok()).unwrap_or_default();
         let mut parts = id.split('-').map(str::parse::<u64>);
@@ -89,7 +91,7 @@ impl Told {
         if next() != Some(now.about.epoch.0) {
             return Self::default();
         }
-        // Members of an earlier index are not kept.
+        // Older member lists are not kept, so a client that is behind receives the full list.
         let is_present = next() == Some(now.membership.index);
         let members = is_present.then(|| now.membership.clone());
         Self { members, quorum: next(), founding: next() }
@@ -111,14 +113,15 @@ impl Told {
             || self.founding != Some(now.founding.index)
     }
 
-    /// The events that bring a client from the state it was told to this one.
+    /// Returns the events that bring the client up to the snapshot `now`, and records that snapshot as sent.
     fn news(&mut self, api: &Api, now: &Arc<Snapshot>) -> VecDeque<Event> {
         let (cache, mut events) = (&api.shared.rendered, VecDeque::new());
         if self.membership() != Some(now.membership.index) {
             let before = self.members.replace(now.membership.clone());
             let all = || vec![event("members", &members::rendered(api, now))];
             let mut told = before.map_or_else(all, |before| changes(api, &before, now));
-            // Only the last carries the id: a client that is cut off before it is told everything again.
+            // Only the last event carries the id, so a client that disconnects partway receives the full member list
+            // again.
             if let Some(last) = told.pop() {
                 told.push(last.id(self.id(now)));
             }
@@ -134,7 +137,7 @@ impl Told {
     }
 }
 
-/// One event for each member that differs from before, and for each that is forgotten.
+/// Returns one event for each member that was added, changed or removed since `before`.
 fn changes(api: &Api, before: &Membership, now: &Snapshot) -> Vec<Event> {
     let is_other = |member: &&Member| {
         before.members.get(&member.id).is_none_or(|before| !shows_the_same(before, member))
@@ -147,7 +150,8 @@ fn changes(api: &Api, before: &Membership, now: &Snapshot) -> Vec<Event> {
     changed.chain(gone.map(|member| event("gone", &json(&member)))).collect()
 }
 
-/// Compares two states of a member. Measurements are left out: they change all the time and are no event.
+/// Returns true if two states of a member are equal, ignoring measurements such as round-trip time, which change
+/// constantly.
 fn shows_the_same(one: &Member, other: &Member) -> bool {
     let facts = |member: &Member| (member.addr, member.status, member.epoch, member.since, member.degraded);
     facts(one) == facts(other) && one.metadata == other.metadata
@@ -176,7 +180,7 @@ mod tests {
         body
     }
 
-    /// The next `count` events: name, id and data of each.
+    /// Reads the next `count` events and returns the name, id and data of each.
     async fn hear(body: &mut Body, count: usize) -> Vec<[String; 3]> {
         let mut text = String::new();
         while text.matches("\n\n").count() < count {
@@ -195,7 +199,7 @@ mod tests {
         events.iter().map(|[name, id, _]| [name.as_str(), id.as_str()]).collect()
     }
 
-    /// The cluster a change later, with node 2 back and node 3 forgotten.
+    /// Returns the next snapshot, in which node 2 is alive again and node 3 has been removed.
     fn later(before: &Snapshot) -> Arc<Snapshot> {
         let mut membership = Membership::clone(&before.membership);
         membership.index += 1;

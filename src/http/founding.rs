@@ -1,4 +1,4 @@
-//! The routes below `/v1/bootstrap`, and the decision in the API's schema.
+//! Handles the routes under `/v1/bootstrap`, and converts the bootstrap decision to its API form.
 
 use std::{collections::BTreeSet, fmt::Display, str::FromStr, sync::Arc, time::Duration};
 
@@ -33,10 +33,10 @@ const RESET_SHAPE: &str = r#"send {"i_will_lose_data":false}"#;
 const RESOLVE_SHAPE: &str = r#"send {"keep":"…"} with the cluster that is meant"#;
 const VOUCH_SHAPE: &str = r#"send {"gone":"…"} with the id or the address of an agent that is gone for good"#;
 
-/// Time in which founders that are alive answer an operator's founding: a few messages, and a write to each disk.
+/// The time allowed for live founders to respond to an override, which takes a few messages and one disk write each.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(3);
 
-/// The co-located server's report that its group exists; the answer is the decision that follows.
+/// Records the local server's report that the cluster has formed, and returns the resulting decision.
 pub(super) async fn established(
     State(api): State<Api>,
     headers: HeaderMap,
@@ -55,7 +55,7 @@ pub(super) async fn established(
     Ok(decision_now(&api))
 }
 
-/// The co-located server takes its report back; the answer is the decision that follows.
+/// Withdraws the local server's report that the cluster has formed, and returns the resulting decision.
 pub(super) async fn retract(State(api): State<Api>) -> Result<Response, Problem> {
     api.handle.retract().await?;
     Ok(decision_now(&api))
@@ -130,7 +130,7 @@ pub(super) async fn reset(
     }
     match api.handle.reset(consent, by).await {
         Ok(new_id) => Ok(response(shape::Forgotten::Everything, Some(new_id))),
-        // The remedy in the words of this API, not in those of the command line.
+        // Phrase the fix in terms of the JSON field rather than the CLI flag.
         Err(NotDone::Refused(ResetRefused(id))) => {
             let remedy = "forgetting it needs \"i_will_lose_data\":true";
             Err(Problem::conflict(&format!("cluster {id} is established: {remedy}")))
@@ -147,8 +147,8 @@ pub(super) fn parse<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result
     text.parse().map_err(|error| wrong(field, &error))
 }
 
-/// A voter, which must be named in exactly one way; `at` is its place in the list. Beside its id or endpoint `ordinal` is its
-/// number.
+/// Parses the voter at index `at` of the request, which must be identified in exactly one way. Combined with an id or
+/// endpoint, `ordinal` gives the voter's number instead of identifying it.
 fn voter_report(at: usize, mut voter: shape::VoterRequest) -> Result<VoterReport, Problem> {
     let is_named = voter.id.is_some() || voter.endpoint.is_some();
     let number = if is_named { voter.ordinal.take() } else { None };
@@ -182,12 +182,12 @@ fn voter_ref(at: usize, voter: shape::VoterRequest) -> Result<VoterRef, Problem>
     }
 }
 
-/// The whole answer, rendered at most once a snapshot.
+/// Returns the JSON body of `GET /v1/bootstrap`, cached per snapshot.
 pub(super) fn rendered(cache: &Rendered, snapshot: &Arc<Snapshot>) -> Bytes {
     cache.of(snapshot).bootstrap.get_or_init(|| json(&bootstrap(&snapshot.founding))).clone()
 }
 
-/// The decision that follows from what was just done.
+/// Returns a response with the current decision, for use after a change.
 fn decision_now(api: &Api) -> Response {
     done(rendered(&api.shared.rendered, &api.handle.snapshot()))
 }
@@ -231,7 +231,7 @@ pub(super) fn bootstrap(founding: &Status) -> shape::Bootstrap {
     answer
 }
 
-/// The bootstrap in short.
+/// Summarises the bootstrap state for `GET /v1/info` and the metrics.
 pub(super) fn summary(founding: &Status) -> api::Founding {
     let cluster = founding.cluster.as_ref();
     api::Founding {
@@ -248,7 +248,7 @@ pub(super) fn summary(founding: &Status) -> api::Founding {
     }
 }
 
-/// The codes of the reasons, each once.
+/// Returns the distinct reason codes of the current decision, including any fault.
 pub(super) fn codes(founding: &Status) -> BTreeSet<&'static str> {
     let mut codes: BTreeSet<_> = match &founding.decision {
         Decision::Wait { reasons } => reasons.iter().map(|reason| reason.code()).collect(),
@@ -261,7 +261,7 @@ pub(super) fn codes(founding: &Status) -> BTreeSet<&'static str> {
     codes
 }
 
-/// The co-located server in the API's shape, as its driver saw it last.
+/// Converts the driver's last observation of the local server to its API form.
 pub(super) fn driver(seen: &Seen) -> shape::Driver {
     let leader = |leader: &Leader| shape::Leader {
         member: leader.member.clone(),
@@ -281,8 +281,8 @@ pub(super) fn driver(seen: &Seen) -> shape::Driver {
     }
 }
 
-/// The reasons of the decision, or things to see to beside it. A fault is added to any decision: it is a reason to act even if
-/// none to wait.
+/// Returns the reasons for the decision, or the warnings that accompany it. A fault is included with any decision,
+/// because it needs action even if the server may start.
 fn reasons(founding: &Status) -> Vec<shape::Reason> {
     let reason = |why: &Reason| shape::Reason { code: why.code().to_owned(), message: why.to_string() };
     let mut reasons: Vec<_> = match &founding.decision {

@@ -1,5 +1,5 @@
-//! The front of the API: the checks before each route, and the counts behind it. They are plain calls in one function, because
-//! each layer of a router clones and boxes all the layers below it for every request.
+//! Runs the API's middleware: host and token checks before each route, and accounting after it. These are plain
+//! function calls, because each router layer would clone and box all inner layers on every request.
 
 use std::time::Instant;
 
@@ -13,7 +13,7 @@ use hyper_util::service::TowerToHyperService;
 
 use super::{host_check, listener::Arrival, routes, state::Api, token_check, untaken};
 
-/// The only way to the routes.
+/// The entry point for all requests, which wraps the router in the access checks and accounting.
 pub(super) struct Front {
     api: Api,
     routes: TowerToHyperService<Router>,
@@ -24,7 +24,7 @@ impl Front {
         Self { routes: TowerToHyperService::new(routes::router(api.clone())), api }
     }
 
-    /// Answers a request or refuses it, and counts either.
+    /// Checks and routes a request, and records the response in the metrics even if the request is rejected.
     pub(super) async fn answer(&self, request: Request<Body>, arrival: Arrival) -> Response {
         let waits = request.uri().query().is_some_and(|query| query.contains("index="));
         let began = (!waits).then(now);

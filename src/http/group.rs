@@ -1,16 +1,16 @@
-//! A cluster, and the place of a server in it, in answers.
+//! Converts a cluster's founders and voters, and the local server's role, to their API form.
 
 use crate::{
     api::founding as shape,
     bootstrap::{Group, Voter},
 };
 
-/// The place of this server.
+/// Converts the local server's role in the cluster to its API form.
 pub(super) fn me(group: &Group) -> shape::Me {
     shape::Me { founder: group.me.founder, voter: group.me.voter, ordinal: group.me.ordinal }
 }
 
-/// The founders, by ordinal.
+/// Converts the founders to their API form, in ordinal order.
 pub(super) fn founders(group: &Group) -> Vec<shape::Founder> {
     let founders = (1..).zip(&group.founders).map(|(ordinal, founder)| shape::Founder {
         ordinal,
@@ -22,7 +22,7 @@ pub(super) fn founders(group: &Group) -> Vec<shape::Founder> {
     founders.collect()
 }
 
-/// A voter.
+/// Converts a voter to its API form.
 pub(super) fn voter(voter: &Voter) -> shape::Voter {
     shape::Voter {
         ordinal: voter.ordinal,

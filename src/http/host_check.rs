@@ -1,6 +1,5 @@
-//! The check of host and origin: a web page that the user happens to visit must not reach the API through the user's
-//! browser. A name that an attacker has pointed at this host (DNS rebinding) shows in `Host`, a page of another origin
-//! in `Origin`.
+//! Checks the `Host` and `Origin` headers, so that a web page cannot reach the API through the user's browser. The
+//! `Host` check stops DNS rebinding, and the `Origin` check stops cross-origin requests.
 
 use std::net::IpAddr;
 
@@ -15,10 +14,10 @@ use axum::{
 
 use super::{listener::Arrival, problem::Problem, token_check::PROBES};
 
-/// Passes on requests for a name of ours from a page of ours, or from no page at all. No browser opens a unix socket, so
-/// that requests over one always pass.
+/// Accepts a request only if its host is an allowed name for this agent and it is same-origin or has no `Origin`.
+/// Requests over a Unix socket always pass, because browsers cannot open one.
 pub(super) fn check(request: &Request, arrival: Arrival, allowed: &[String]) -> Result<(), Problem> {
-    // A load balancer names whom it likes, and there is nothing in the answer for a page.
+    // Exempt the health probes: load balancers send arbitrary host names, and the responses reveal nothing useful.
     let local = arrival.local.filter(|_| !PROBES.contains(&request.uri().path()));
     local.map_or(Ok(()), |local| require_own_name(request, local, allowed))
 }
@@ -29,7 +28,7 @@ fn require_own_name(request: &Request, local: IpAddr, allowed: &[String]) -> Res
         Some(authority) => authority.as_str(),
         None => header(HOST).unwrap_or(""),
     };
-    // A health check of a load balancer. No browser speaks that version, and none leaves the host out.
+    // Allow HTTP/1.0 without `Host`, as in a load balancer's health check. Browsers never send such a request.
     let is_plain = request.version() == Version::HTTP_10 && !request.headers().contains_key(HOST);
     if is_plain && request.uri().authority().is_none() && header(ORIGIN).is_none() {
         return Ok(());
@@ -54,8 +53,8 @@ fn require_own_name(request: &Request, local: IpAddr, allowed: &[String]) -> Res
     }
 }
 
-/// True if `asked`, a host with or without a port, is a loopback name, the address at which the connection arrived, or an
-/// allowed name. Ports are not compared: they change on the way through a forwarded port.
+/// Returns true if the host in `asked` is a loopback name, the connection's local address, or an allowed name. Ports
+/// are ignored, because port forwarding changes them.
 fn is_ours(asked: &str, local: IpAddr, allowed: &[String]) -> bool {
     let Ok(authority) = asked.parse::<Authority>() else {
         return false;

@@ -1,4 +1,4 @@
-//! JSON as the API sends it.
+//! Builds the API's JSON responses.
 
 use axum::{
     http::{HeaderValue, header::CONTENT_TYPE},
@@ -7,7 +7,7 @@ use axum::{
 use bytes::Bytes;
 use serde::Serialize;
 
-/// One line of JSON.
+/// Serialises a value as one line of JSON with a trailing newline.
 pub(super) fn json(answer: &impl Serialize) -> Bytes {
     let mut text =
         serde_json::to_vec(answer).expect("the answers have text keys only and serialise infallibly");
@@ -15,7 +15,7 @@ pub(super) fn json(answer: &impl Serialize) -> Bytes {
     text.into()
 }
 
-/// The response to a request that was carried out.
+/// Returns a 200 response with the given JSON body.
 pub(super) fn done(line: Bytes) -> Response {
     ([(CONTENT_TYPE, HeaderValue::from_static("application/json"))], line).into_response()
 }

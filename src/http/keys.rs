@@ -1,4 +1,5 @@
-//! `GET /v1/keys` and `POST /v1/keys/{install,use,remove}`: the keyrings of all members. Keys are shown by their ids only.
+//! Handles `GET /v1/keys` and `POST /v1/keys/{install,use,remove}`, which list and change the gossip encryption keys of
+//! all members. Responses identify keys by id only.
 
 use std::time::Duration;
 
@@ -25,9 +26,9 @@ use crate::{
 
 const INSTALL_SHAPE: &str = r#"send {"key":"…"} with a key as `chronik-agent keygen` prints it"#;
 const ID_SHAPE: &str = r#"send {"id":"1a2b3c4d"} with an id as `chronik-agent keys list` shows it"#;
-/// Time allowed for members to write their files.
+/// The time allowed for members to write a keyring change to their key files.
 const DONE_WITHIN: Duration = Duration::from_secs(5);
-/// Interval at which members are asked meanwhile.
+/// The interval at which members are polled while a keyring change is pending.
 const ASKED_EVERY: Duration = Duration::from_millis(100);
 
 pub(super) async fn list(State(api): State<Api>) -> Result<Response, Problem> {
@@ -68,7 +69,8 @@ async fn read_id(headers: &HeaderMap, body: Body) -> Result<KeyId, Problem> {
     request.id.parse().map_err(|error| Problem::bad_request(format!("`id`: {error}")))
 }
 
-/// Tells every member, then asks until each that answers has made the change or refused it.
+/// Sends a keyring change to every member, then polls until each responsive member has applied or rejected it, or the
+/// timeout expires.
 async fn carry_out(api: &Api, change: KeyChange) -> Result<Response, Problem> {
     let mut members = ask(api, Some(change.clone())).await?;
     let settled = async {

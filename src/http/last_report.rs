@@ -1,4 +1,4 @@
-//! Details of the last `PUT /v1/server` that the report in the snapshot does not have.
+//! Tracks details of the last `PUT /v1/server` request that the snapshot does not include.
 
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,10 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// Three of the documented heartbeat intervals, as for repeated heartbeats in the core.
+/// The time for which a heartbeat counts as recent: three documented heartbeat intervals, as in the core.
 const FRESH_FOR: Duration = Duration::from_secs(30);
 
-/// The last report that arrived over HTTP.
+/// The local server's last report that arrived over HTTP.
 #[derive(Debug, Default)]
 pub(super) struct LastReport(watch::Sender<Option<Received>>);
 
@@ -33,19 +33,21 @@ impl LastReport {
         self.0.send_replace(Some(Received { server_id, once: report.once, is_launcher, at }));
     }
 
-    /// True if the local server's launcher announces every start with `begun`. An anonymous request then never starts it.
+    /// Returns true if the current report came from a launcher such as `exec`, which announces every start with
+    /// `begun`. A request without a server id then cannot be the one that starts the server.
     pub(super) fn is_from_launcher(&self, snapshot: &Snapshot) -> bool {
         self.is_current_and(snapshot, |last| last.once && last.is_launcher)
     }
 
-    /// True if the server has sent a heartbeat recently. This is for display only: the quorum and the exclusion of a second
-    /// server need a repeated heartbeat, and a driver's verdict takes precedence.
+    /// Returns true if the server has sent a heartbeat recently. This is for display only: counting towards quorum and
+    /// excluding a second server both need repeated heartbeats, and a driver's observation takes precedence.
     pub(super) fn is_fresh_heartbeat(&self, snapshot: &Snapshot) -> bool {
         snapshot.server.is_none()
             && self.is_current_and(snapshot, |last| !last.once && last.at.elapsed() <= FRESH_FOR)
     }
 
-    /// False if the core holds another report, such as one from a driver or a library call.
+    /// Applies `test` to the last HTTP report. Returns false if the core holds a different report, such as one from a
+    /// driver or a library call.
     fn is_current_and(&self, snapshot: &Snapshot, test: impl FnOnce(&Received) -> bool) -> bool {
         let Some(current) = snapshot.founding.server.as_ref().map(|server| &server.report) else {
             return false;

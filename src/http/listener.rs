@@ -1,4 +1,5 @@
-//! The sockets that the API listens on, bound before anything else starts so that a mistake shows at once.
+//! Binds the API's listening sockets. This happens first at startup, so that configuration errors are reported
+//! immediately.
 
 use std::{
     fs, io,
@@ -15,7 +16,7 @@ use crate::{config::HttpAddr, durable, sockets};
 /// Mode of a unix socket: its owner and group may connect.
 const SOCKET_MODE: u32 = 0o660;
 
-/// A bound socket.
+/// A bound TCP or Unix socket on which the API listens.
 #[derive(Debug)]
 pub struct Listener(Kind);
 
@@ -41,16 +42,16 @@ pub(super) enum Stream {
     Unix(UnixStream),
 }
 
-/// The way by which a connection arrived; every request of it carries this.
+/// Details of the listener and address at which a connection arrived, used in each request's access checks.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Arrival {
-    /// Our address of the connection; `None` for a unix socket.
+    /// The connection's local IP address; `None` for a Unix socket.
     pub(super) local: Option<IpAddr>,
     pub(super) reach: Reach,
 }
 
 impl Listener {
-    /// The address it listens on, with the port that the system chose if 0 was asked for.
+    /// Returns the listening address, including the assigned port if port 0 was requested.
     pub fn addr(&self) -> HttpAddr {
         match &self.0 {
             Kind::Tcp { addr, .. } => HttpAddr::Tcp(*addr),
@@ -62,7 +63,7 @@ impl Listener {
         if self.addr().is_exposed() { Reach::Exposed } else { Reach::Local }
     }
 
-    /// The next connection.
+    /// Accepts the next connection.
     pub(super) async fn accept(&self) -> io::Result<(Stream, Arrival)> {
         let reach = self.reach();
         match &self.0 {
@@ -80,7 +81,7 @@ impl Listener {
     }
 }
 
-/// The file of a unix socket, removed with its listener.
+/// The path of a Unix socket file, which is removed on drop.
 #[derive(Debug)]
 struct SocketFile(PathBuf);
 
@@ -92,20 +93,20 @@ impl Drop for SocketFile {
     }
 }
 
-/// A socket that cannot be bound, with the remedy.
+/// An error from binding an API address, with a suggested fix.
 #[derive(Debug, thiserror::Error)]
 #[error("--http {addr}: {problem}")]
 pub struct BindError {
-    /// The address as on the command line.
+    /// The address as given in `--http`.
     pub addr: String,
-    /// The problem, and the remedy.
+    /// A description of the problem and how to fix it.
     pub problem: String,
 }
 
-/// Listeners on every address.
+/// Binds a listener to each address.
 ///
 /// # Errors
-/// The first address that cannot be bound; those bound before it are released.
+/// Fails at the first address that cannot be bound, and releases those already bound.
 pub async fn bind(addrs: &[HttpAddr]) -> Result<Vec<Listener>, BindError> {
     let mut listeners = Vec::with_capacity(addrs.len());
     for addr in addrs {
@@ -121,11 +122,11 @@ pub async fn bind(addrs: &[HttpAddr]) -> Result<Vec<Listener>, BindError> {
     Ok(listeners)
 }
 
-/// Tries whether these addresses could be bound now, and leaves nothing there. The directory of a unix socket may be made only when the
-/// agent is started.
+/// Checks that the TCP addresses can be bound, without keeping them. Unix sockets are skipped, because their directory
+/// may not exist until the agent starts.
 ///
 /// # Errors
-/// The first address that could not be.
+/// Fails at the first address that cannot be bound.
 pub fn try_bind(addrs: &[HttpAddr]) -> Result<(), BindError> {
     for addr in addrs {
         if let HttpAddr::Tcp(addr) = addr {
@@ -153,14 +154,14 @@ async fn tcp(addr: SocketAddr) -> Result<Kind, String> {
     Ok(Kind::Tcp { listener, addr: bound })
 }
 
-/// Binds beside the path and renames, so that the socket appears with its mode, and a stale file is replaced in one
-/// step.
+/// Binds a Unix socket at a temporary path and renames it, so that it appears with the right mode and atomically
+/// replaces a stale socket file.
 async fn unix(path: &Path) -> Result<Kind, String> {
     require_free(path).await?;
     let fresh = durable::beside(path);
     let bound = bind_as(&fresh, path);
     bound.map_err(|error| {
-        // The remains of the attempt are ours; if there are none, that is fine.
+        // Remove the temporary socket file, if it was created.
         fs::remove_file(&fresh).ok();
         remedy(
             &error,
@@ -175,7 +176,7 @@ async fn unix(path: &Path) -> Result<Kind, String> {
     })
 }
 
-/// The problem in our words if we have some, else in the system's.
+/// Returns the message in `known` for this kind of error, or else the operating system's message.
 fn remedy<const N: usize>(error: &io::Error, known: [(io::ErrorKind, &str); N]) -> String {
     let found = known.iter().find(|(kind, _)| *kind == error.kind());
     found.map_or_else(|| error.to_string(), |(_, text)| (*text).to_owned())
@@ -192,7 +193,7 @@ fn bind_as(fresh: &Path, path: &Path) -> io::Result<Kind> {
     Ok(Kind::Unix { listener, file: SocketFile(path.to_owned()) })
 }
 
-/// Refuses a `path` at which something of value is: anything but a socket that no process answers on.
+/// Checks that `path` is safe to replace: it either does not exist or is a socket on which no process listens.
 async fn require_free(path: &Path) -> Result<(), String> {
     let Ok(found) = fs::symlink_metadata(path) else {
         return Ok(());

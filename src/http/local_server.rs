@@ -35,7 +35,8 @@ fn index(snapshot: &Snapshot) -> u64 {
     snapshot.founding.index
 }
 
-/// Returns the decision. The request is recorded as the server's own, unless it has `look=true` or cannot be the server's.
+/// Returns the bootstrap decision. The request is recorded as coming from the local server, unless it has `look=true`
+/// or has no server id while a launcher manages the server.
 pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
     let query = Query::of(&uri, &["look", "server_id"])?;
     let looks = boolean("look", query.one("look")?)?;
@@ -52,7 +53,7 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
     };
     let latest = if told.is_some() { api.handle.snapshot() } else { Arc::clone(&snapshot) };
     let outdated = told.filter(|told| *told != latest.founding.decision);
-    // Such a response keeps the former index, so that the next long poll returns immediately.
+    // An outdated decision keeps the previous index, so that the next long poll returns immediately.
     let index = index(if outdated.is_some() { &snapshot } else { &latest });
     let body = match outdated {
         Some(decision) => json(&bootstrap(&Status { decision, index, ..Status::clone(&latest.founding) })),
@@ -88,7 +89,7 @@ pub(super) async fn put(
     Ok(done(json(&bootstrap(&founding))))
 }
 
-/// Passes on a report that announces no start, and returns the decision for its server.
+/// Forwards a server report that does not announce a start to the core, and returns the decision for that server.
 async fn attest(api: &Api, report: ServerReport) -> Result<Decision, Problem> {
     let id = report.server_id.clone();
     let before = api.handle.snapshot();
@@ -104,7 +105,7 @@ async fn attest(api: &Api, report: ServerReport) -> Result<Decision, Problem> {
     Ok(decision)
 }
 
-/// The local server's last report in the API's schema.
+/// Converts the local server's last report to its API form.
 pub(super) fn attested(last: &LastReport, snapshot: &Snapshot) -> Option<shape::Server> {
     let server = snapshot.founding.server.as_ref()?;
     Some(shape::Server {
@@ -133,7 +134,7 @@ fn server_id(text: &str) -> Result<ServerId, Problem> {
     text.to_owned().try_into().map_err(|error| wrong("server_id", &error))
 }
 
-/// The cluster of a server of this group, if the group proves it.
+/// Maps the server's own cluster identifier `group` to a cluster id, if the driver can prove the match.
 fn cluster_of(api: &Api, group: String) -> Option<ClusterId> {
     let driver = api.shared.driver.as_deref()?;
     let identity = Identity { group, member: String::new() };
@@ -141,7 +142,7 @@ fn cluster_of(api: &Api, group: String) -> Option<ClusterId> {
     Belonging::of(driver, &snapshot.about.cluster, &identity, snapshot.founding.cluster.as_ref()).proven()
 }
 
-/// The response body for the server with this id.
+/// Returns the JSON decision for the server with id `asker`, from the cache if it equals the default decision.
 fn rendered_for(cache: &Rendered, snapshot: &Arc<Snapshot>, asker: Option<&ServerId>) -> Bytes {
     let decision = snapshot.founding.decision_for(asker);
     if decision == snapshot.founding.decision {

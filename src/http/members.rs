@@ -1,4 +1,4 @@
-//! `GET /v1/members`: the members, all or filtered.
+//! Handles `GET /v1/members`, which lists the members, optionally filtered by status, role and tag.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
@@ -36,18 +36,18 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
     Ok(Answer::new(&snapshot, index(&snapshot), body).to_client(&headers))
 }
 
-/// The whole answer, rendered at most once a snapshot.
+/// Returns the unfiltered JSON body of `GET /v1/members`, cached per snapshot.
 pub(super) fn rendered(api: &Api, snapshot: &Arc<Snapshot>) -> Bytes {
     let render = || json(&members(snapshot, &versions(api), &Filter::default()));
     api.shared.rendered.of(snapshot).members.get_or_init(render).clone()
 }
 
-/// The members' agent versions, which are at least as recent as any snapshot.
+/// Returns the members' agent versions, which are at least as recent as any snapshot.
 pub(super) fn versions(api: &Api) -> Arc<Versions> {
     api.handle.versions.borrow().clone()
 }
 
-/// The given members of a snapshot, each in the API's shape.
+/// Converts the given members of a snapshot to their API form.
 pub(super) fn each<'a>(
     snapshot: &'a Snapshot,
     versions: &'a Versions,
@@ -60,18 +60,18 @@ pub(super) fn each<'a>(
     })
 }
 
-/// The client's conditions on a member; all of them must hold.
+/// The member filter from the query string. A member must match all of its conditions.
 #[derive(Debug, Default)]
 struct Filter {
-    /// Wanted statuses; any if empty.
+    /// The statuses to include; all if empty.
     statuses: Vec<MemberStatus>,
-    /// Wanted roles; any if empty.
+    /// The roles to include; all if empty.
     roles: Vec<Role>,
     /// Tags that a member must have, with these values.
     tags: Vec<Wanted>,
 }
 
-/// A tag with the value that the client wants.
+/// A tag key and the value that a member must have for it.
 #[derive(Debug)]
 struct Wanted {
     key: TagKey,
@@ -106,7 +106,7 @@ impl Filter {
     }
 }
 
-/// The provider that lists an address; the first, if several do.
+/// Maps each seed address to the first provider that lists it.
 fn sources(snapshot: &Snapshot) -> BTreeMap<SocketAddr, &'static str> {
     let providers = snapshot.discovery.providers.iter().rev();
     providers.flat_map(|provider| provider.addrs.iter().map(|addr| (*addr, provider.provider))).collect()
@@ -147,7 +147,7 @@ fn shape(snapshot: &Snapshot, member: &Member, sources: &BTreeMap<SocketAddr, &'
     }
 }
 
-/// A network coordinate in the API's shape, in seconds.
+/// Converts a network coordinate to its API form, in seconds.
 pub(super) fn coordinate(coordinate: &Coordinate) -> api::Coordinate {
     api::Coordinate {
         position_s: coordinate.position(),

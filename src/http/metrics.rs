@@ -1,4 +1,4 @@
-//! `GET /metrics`: the text format of Prometheus, version 0.0.4, or OpenMetrics for those who accept it.
+//! Handles `GET /metrics`, in Prometheus text format 0.0.4 or, if the client accepts it, OpenMetrics.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -34,10 +34,10 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// The answer's types.
+/// The content types of the two metrics formats.
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
-/// The labels of a metric that has one value.
+/// The empty label set, for a metric with a single sample.
 const NONE: [(&str, &str); 0] = [];
 
 pub(super) async fn get(State(api): State<Api>, headers: HeaderMap) -> Response {
@@ -65,8 +65,11 @@ pub(super) async fn get(State(api): State<Api>, headers: HeaderMap) -> Response 
     ([(CONTENT_TYPE, kind), (VARY, "accept")], declare_summary(&page)).into_response()
 }
 
-/// Only a summary may have a `quantile` label, and prometheus-client cannot encode one. In both text formats, its quantile
-/// samples look like those of a gauge. `_sum` and `_count` are omitted: they must be cumulative, and these are current values.
+/// Changes the declared type of the round-trip time metric from gauge to summary.
+///
+/// Only a summary may have a `quantile` label, and prometheus-client cannot encode one. In both text formats, its
+/// quantile samples look like those of a gauge. `_sum` and `_count` are omitted: they must be cumulative, and these are
+/// current values.
 fn declare_summary(page: &str) -> String {
     page.replacen(
         "\n# TYPE chronik_agent_rtt_seconds gauge\n",
@@ -75,11 +78,11 @@ fn declare_summary(page: &str) -> String {
     )
 }
 
-/// A page of metrics.
+/// An encoder that writes gauges and counters to the metrics response.
 struct Page<'e>(DescriptorEncoder<'e>);
 
 impl Page<'_> {
-    /// A metric that goes up and down; each sample has labels of its own.
+    /// Writes a gauge with one sample per label set.
     fn gauge<L: EncodeLabelSet, V: EncodeGaugeValue>(
         &mut self,
         name: &str,
@@ -92,7 +95,7 @@ impl Page<'_> {
             .try_for_each(|(labels, value)| metric.encode_family(&labels)?.encode_gauge(&value))
     }
 
-    /// A metric that only grows while the agent runs; its name is shown with `_total` behind it.
+    /// Writes a counter with one sample per label set. The encoder appends `_total` to the name.
     fn counter<L: EncodeLabelSet, V: EncodeCounterValue>(
         &mut self,
         name: &str,
@@ -106,7 +109,7 @@ impl Page<'_> {
     }
 }
 
-/// The use of this process, under the names that every program gives it.
+/// The collector for the standard Prometheus `process_*` metrics: CPU time, memory and file descriptors.
 #[derive(Debug)]
 struct OfProcess(Option<Process>);
 
@@ -128,13 +131,13 @@ impl Collector for OfProcess {
     }
 }
 
-/// The agent at one moment.
+/// The collector for the agent's own metrics, taken from one snapshot.
 #[derive(Debug)]
 struct View {
     snapshot: Arc<Snapshot>,
     /// True if the local server has sent a heartbeat recently, even if only one.
     has_heartbeat: bool,
-    /// The bound of this API.
+    /// The usage of the API's quota on unread responses.
     own: Use,
     /// Number of times that the configuration was read.
     readings: u64,
@@ -174,7 +177,7 @@ fn agent(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     page.gauge("joined", help, [(NONE, u32::from(snapshot.joined))])
 }
 
-/// Seconds since the Unix epoch, to the millisecond.
+/// Converts an instant to seconds since the Unix epoch, with millisecond precision.
 fn unix(snapshot: &Snapshot, at: std::time::Instant) -> f64 {
     #[expect(clippy::cast_precision_loss, reason = "exact for the next 200,000 years")]
     let ms = time(&snapshot.about, at).0.as_millisecond() as f64;
@@ -255,7 +258,7 @@ fn bootstrap(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     Ok(())
 }
 
-/// The server beside the agent. Samples are absent where nothing is known.
+/// Writes the local server's metrics. Samples with unknown values are omitted.
 fn server(page: &mut Page<'_>, snapshot: &Snapshot, has_heartbeat: bool) -> fmt::Result {
     let up = snapshot.myself().and_then(|member| member.founding.server_up);
     let up = up.or(has_heartbeat.then_some(true)).map(u64::from);
@@ -288,7 +291,7 @@ fn server(page: &mut Page<'_>, snapshot: &Snapshot, has_heartbeat: bool) -> fmt:
 }
 
 fn discovery(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
-    // The spec itself may be long; its number is its place among the --retry-join flags.
+    // Label each provider by its position among the --retry-join flags, because the spec itself may be long.
     let reports = || (1_u32..).zip(&snapshot.discovery.providers);
     let labels =
         |number: u32, provider| [("provider", String::from(provider)), ("number", number.to_string())];
@@ -320,7 +323,7 @@ fn budgets<'a, I: Iterator<Item = &'a Use>>(page: &mut Page<'_>, all: impl Fn() 
     page.counter("budget_refused", "Times that there was not enough.", refused)
 }
 
-/// Everything that was told to people and to the disk.
+/// Writes the counters for operator events, log lines and state file writes.
 fn told(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     let notices =
         EventName::ALL.iter().map(|event| ([("event", event.word())], snapshot.notices.count(*event)));
@@ -363,7 +366,7 @@ mod tests {
         registry.register_collector(Box::new(view));
         let mut text = String::new();
         prometheus_text::encode(&mut text, &registry).unwrap();
-        // Other tests log as well.
+        // Ignore the log line counter, which other tests also increment.
         let lines = text.lines().filter(|line| !line.starts_with("chronik_agent_log_lines_total"));
         let text: String = lines.map(|line| format!("{line}\n")).collect();
         let expected = include_str!("metrics.txt").replace("VERSION", env!("CARGO_PKG_VERSION"));

@@ -1,4 +1,4 @@
-//! `GET /v1/notices`: the latest events, as operators and scripts are told of them.
+//! Handles `GET /v1/notices`, which returns recent events for operators and scripts.
 
 use axum::{
     extract::State,

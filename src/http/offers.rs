@@ -1,4 +1,5 @@
-//! Words of operators in answers: foundings, words on clusters, and whom they call gone for good.
+//! Converts operator directives to their API form: bootstrap overrides, kept or retired clusters, and agents declared
+//! gone.
 
 use crate::{
     api::{Time, words as shape},
@@ -6,7 +7,7 @@ use crate::{
     node::NodeId,
 };
 
-/// An operator's founding as readers see it.
+/// Converts a bootstrap override to its API form.
 pub(super) fn shown(offer: &Offer) -> shape::Offer {
     let founding = &offer.founding;
     let missing = founding.founders().iter().filter_map(|founder| {
@@ -32,7 +33,7 @@ pub(super) fn shown(offer: &Offer) -> shape::Offer {
     }
 }
 
-/// The agents that are called gone for good.
+/// Returns the directives that declare an agent permanently gone, in their API form.
 pub(super) fn vouched(words: &[Uttered]) -> Vec<shape::Vouched> {
     let vouched = |word: &Uttered| {
         Some(shape::Vouched { gone: word.said.gone()?.to_string(), said: said(word.node, &word.by) })
@@ -40,7 +41,7 @@ pub(super) fn vouched(words: &[Uttered]) -> Vec<shape::Vouched> {
     words.iter().filter_map(vouched).collect()
 }
 
-/// The words on clusters.
+/// Returns the directives that keep or retire clusters, in their API form.
 pub(super) fn resolved(words: &[Uttered]) -> Vec<shape::Resolved> {
     let resolved = |word: &Uttered| {
         let (keep, given_up) = match &word.said {

@@ -1,5 +1,5 @@
-//! The person behind a request, by the name in its header `From` (RFC 9110, section 10.1.2). Nobody proves it: it is shown beside what
-//! operators have said.
+//! Extracts the operator's name from a request's `From` header (RFC 9110, section 10.1.2). The name is not
+//! authenticated; it is only displayed with operator directives.
 
 use axum::{
     extract::FromRequestParts,
@@ -9,7 +9,7 @@ use axum::{
 use super::problem::Problem;
 use crate::node::PersonName;
 
-/// Their name, if the request gives one.
+/// The operator's name from the `From` header, if the request has one.
 #[derive(Debug)]
 pub(super) struct Person(pub(super) Option<PersonName>);
 

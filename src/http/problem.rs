@@ -1,4 +1,4 @@
-//! Errors of the API: RFC 9457 problem documents.
+//! Builds the API's error responses as RFC 9457 problem documents.
 
 use std::fmt::Display;
 
@@ -17,10 +17,10 @@ use crate::{
     handle::{NotDone, Stopped, Unwritten},
 };
 
-/// Seconds after which a request that came at a bad time may do.
+/// The `Retry-After` value, in seconds, sent with 429 and 503 responses.
 const SOON: HeaderValue = HeaderValue::from_static("1");
 
-/// A request that failed.
+/// An API error: an HTTP status code and a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Problem {
     status: StatusCode,
@@ -37,7 +37,7 @@ impl Problem {
         Self::new(StatusCode::BAD_REQUEST, detail)
     }
 
-    /// The problem of a request that contradicts the state of the agent or its cluster.
+    /// Creates a 409 Conflict error, for a request that the state of the agent or its cluster does not allow.
     pub(super) fn conflict(refused: &impl Display) -> Self {
         Self::new(StatusCode::CONFLICT, refused.to_string())
     }

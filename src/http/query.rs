@@ -1,4 +1,4 @@
-//! The query of a request: known keys only, each value parsed.
+//! Parses and validates query strings, rejecting unknown parameters.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use super::{
 };
 use crate::choice::Choice;
 
-/// The keys of a long poll, which every `GET` with an index understands.
+/// The long-polling parameters, which every `GET` endpoint with an index accepts.
 const POLL_KEYS: [&str; 2] = ["index", "wait"];
 
-/// The pairs of a query, in the order given.
+/// The key/value pairs of a query string, in request order.
 #[derive(Debug)]
 pub(super) struct Query(Vec<(String, String)>);
 
-/// A request to be answered once the index differs from `index`, or after `wait` at the latest.
+/// A long poll: the response is sent once the resource's index differs from `index`, or after `wait` at the latest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Poll {
     pub(super) index: u64,
@@ -26,7 +26,7 @@ pub(super) struct Poll {
 }
 
 impl Query {
-    /// Parses the query. Keys that are neither in `known` nor part of a long poll are refused.
+    /// Parses the query string. Rejects keys other than those in `known` and the long-polling parameters.
     pub(super) fn of(uri: &Uri, known: &[&str]) -> Result<Self, Problem> {
         let pairs: Vec<_> =
             form_urlencoded::parse(uri.query().unwrap_or("").as_bytes()).into_owned().collect();
@@ -38,12 +38,12 @@ impl Query {
         Ok(Self(pairs))
     }
 
-    /// All values of `key`.
+    /// Returns all values of `key`.
     pub(super) fn all(&self, key: &str) -> impl Iterator<Item = &str> {
         self.0.iter().filter(move |(name, _)| name == key).map(|(_, value)| value.as_str())
     }
 
-    /// The value of `key`; a second one is refused.
+    /// Returns the value of `key`, if any. Fails if the key appears more than once.
     pub(super) fn one(&self, key: &str) -> Result<Option<&str>, Problem> {
         let mut values = self.all(key);
         match (values.next(), values.next()) {
@@ -52,7 +52,8 @@ impl Query {
         }
     }
 
-    /// The values of `key` as members of an enum; an empty list means any.
+    /// Parses the repeated or comma-separated values of `key` as enum variants. Returns an empty list if the key is
+    /// absent.
     pub(super) fn choices<T: Choice>(&self, key: &str) -> Result<Vec<T>, Problem> {
         self.all(key)
             .flat_map(|value| value.split(','))
@@ -68,7 +69,7 @@ impl Query {
             .collect()
     }
 
-    /// The long poll, if the client asks for one.
+    /// Returns the long-polling parameters, or `None` if the request has no `index`.
     pub(super) fn poll(&self) -> Result<Option<Poll>, Problem> {
         let index = self.one("index")?.map(|text| {
             text.parse().map_err(|_| {

@@ -1,4 +1,4 @@
-//! `GET /v1/quorum`: the quorum as this agent sees it.
+//! Handles `GET /v1/quorum`, which returns this agent's view of the quorum.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
     Ok(Answer::new(&snapshot, index(&snapshot), body).to_client(&headers))
 }
 
-/// The whole answer, rendered at most once a snapshot.
+/// Returns the JSON body of `GET /v1/quorum`, cached per snapshot.
 pub(super) fn rendered(cache: &Rendered, snapshot: &Arc<Snapshot>) -> Bytes {
     cache.of(snapshot).quorum.get_or_init(|| json(&quorum(snapshot))).clone()
 }

@@ -1,4 +1,4 @@
-//! `GET /v1/reachability`: who reaches whom, as each agent says itself.
+//! Handles `GET /v1/reachability`, which asks each agent how it reaches the others.
 
 use std::{
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
@@ -21,7 +21,7 @@ use crate::{
     node::Role,
 };
 
-/// Bytes of the headers before the payload of a datagram.
+/// The combined size of the IP and UDP headers, in bytes.
 const IPV4_AND_UDP: u32 = 28;
 const IPV6_AND_UDP: u32 = 48;
 
@@ -65,9 +65,10 @@ fn to(way: &Way, members: &Membership) -> Option<Target> {
     Some(Target { id: way.to, name, by, rtt_s, datagram_bytes: None })
 }
 
-/// Largest datagram to this address that the system would not take apart; it learns of narrow paths by what is sent there.
+/// Returns the largest UDP payload that can be sent to `to` unfragmented. It is based on the kernel's path MTU, which
+/// the kernel learns from earlier traffic.
 fn largest_datagram(to: SocketAddr) -> Option<u32> {
-    // Connecting sends nothing.
+    // Connecting a UDP socket sends no packets.
     let socket = match to {
         SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)),
         SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)),

@@ -1,4 +1,4 @@
-//! The render cache: the answers that are asked for most, rendered at most once a snapshot.
+//! Caches the most frequently requested JSON responses, so that each is serialised at most once per snapshot.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -7,20 +7,21 @@ use tokio::sync::watch;
 
 use crate::snapshot::Snapshot;
 
-/// Rendered answers of the newest snapshot that a client has asked for.
+/// The response cache for the newest snapshot that a client has requested.
 #[derive(Debug)]
 pub(super) struct Rendered(watch::Sender<Arc<Answers>>);
 
-/// Rendered answers of one snapshot, each rendered by the first request for it.
+/// The cached response bodies for one snapshot, each serialised on first use.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
-    /// The snapshot. A weak reference keeps its address from being used again, and not its content alive.
+    /// The snapshot that these bodies belong to. A weak reference prevents reuse of its address without keeping its
+    /// content alive.
     of: Weak<Snapshot>,
-    /// `GET /v1/members` without filters.
+    /// The body of `GET /v1/members` without filters.
     pub(super) members: OnceLock<Bytes>,
-    /// `GET /v1/quorum`.
+    /// The body of `GET /v1/quorum`.
     pub(super) quorum: OnceLock<Bytes>,
-    /// `GET /v1/bootstrap`.
+    /// The body of `GET /v1/bootstrap`.
     pub(super) bootstrap: OnceLock<Bytes>,
 }
 
@@ -39,8 +40,8 @@ impl Rendered {
         Self(watch::Sender::default())
     }
 
-    /// The answers of `snapshot`. Those of a snapshot that was replaced are kept until a newer one is asked for, and
-    /// those of a snapshot older than that are not kept at all.
+    /// Returns the cache entry for `snapshot`. Only the entry of the newest requested snapshot is kept; an older
+    /// snapshot gets a temporary entry.
     pub(super) fn of(&self, snapshot: &Arc<Snapshot>) -> Arc<Answers> {
         let known = self.0.borrow().clone();
         if known.are_of(snapshot) {
@@ -49,7 +50,7 @@ impl Rendered {
         let mut answers = Arc::new(Answers::of(snapshot));
         self.0.send_if_modified(|latest| {
             if latest.are_of(snapshot) {
-                // Another request was faster.
+                // A concurrent request has already created the entry.
                 answers = latest.clone();
             } else if latest.of.upgrade().is_none_or(|before| before.taken <= snapshot.taken) {
                 *latest = answers.clone();

@@ -1,4 +1,4 @@
-//! Requests as they are counted for `GET /metrics`.
+//! Collects the API's request counts and latencies for `GET /metrics`.
 
 use std::time::Duration;
 
@@ -8,13 +8,14 @@ use prometheus_client::{
     registry::Registry,
 };
 
-/// Seconds up to which answers are told apart: one from memory takes a tenth of a millisecond, and a client gives up after seconds.
+/// The latency histogram's bucket bounds, in seconds. A response from memory takes 0.1 ms, and clients give up after a
+/// few seconds.
 const BOUNDS: [f64; 9] = [0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0];
 
-/// Answers by their status.
+/// Response counters, labelled by HTTP status code.
 type ByStatus = Family<[(&'static str, u16); 1], Counter>;
 
-/// The counters, which all requests share.
+/// The API's request metrics, shared by all connections.
 #[derive(Debug)]
 pub(super) struct Requests {
     answers: ByStatus,
@@ -26,14 +27,14 @@ impl Requests {
         Self { answers: Family::default(), seconds: Histogram::new(BOUNDS) }
     }
 
-    /// Shows the counters in a registry, which ends each sentence.
+    /// Registers the request metrics. The registry appends a full stop to each help text.
     pub(super) fn register(&self, registry: &mut Registry) {
         registry.register("http_requests", "Answers of this API, by status", self.answers.clone());
         let help = "Time to an answer, but for requests that wait for a change";
         registry.register("http_request_seconds", help, self.seconds.clone());
     }
 
-    /// Counts an answer, and the time that it took unless it waited for a change.
+    /// Counts a response and records its latency. `took` is `None` for a long poll.
     pub(super) fn count(&self, status: StatusCode, took: Option<Duration>) {
         self.answers.get_or_create(&[("code", status.as_u16())]).inc();
         if let Some(took) = took {

@@ -1,4 +1,5 @@
-//! The table of routes: the router, the remedy for an unknown path, the OpenAPI document and docs/reference/api.md follow from it.
+//! Defines the route table. It is the source for the router, the suggestions for unknown paths, the OpenAPI document
+//! and docs/reference/api.md.
 
 use std::{future::ready, sync::OnceLock};
 
@@ -25,7 +26,7 @@ use super::{
 };
 use crate::api;
 
-/// A `GET` route, which answers `HEAD` as well.
+/// Creates a `GET` route, which also serves `HEAD`.
 fn get<T: 'static>(path: &'static str, meaning: &'static str, handler: impl Handler<T, Api>) -> Route {
     Route::new(Method::GET, path, meaning, routing::get(handler))
 }
@@ -42,7 +43,7 @@ fn delete<T: 'static>(path: &'static str, meaning: &'static str, handler: impl H
     Route::new(Method::DELETE, path, meaning, routing::delete(handler))
 }
 
-/// The routes about the agents and the founding.
+/// Returns the routes for gossip membership, quorum and bootstrap.
 fn members() -> Vec<Route> {
     vec![
         get("/v1/members", "the members: status, address, role, tags, endpoints, round trip", members::get)
@@ -100,7 +101,7 @@ fn members() -> Vec<Route> {
     ]
 }
 
-/// The routes about the members of the servers' own group.
+/// Returns the routes for the server cluster's membership, under `/v1/voters`.
 fn voters() -> Vec<Route> {
     vec![
         get(
@@ -141,7 +142,7 @@ fn voters() -> Vec<Route> {
     ]
 }
 
-/// All routes, in the order in which docs/reference/api.md and the answer to an unknown path list them.
+/// Returns all routes, in the order used by docs/reference/api.md and by the error for an unknown path.
 fn routes() -> Vec<Route> {
     let mut routes = members();
     routes.extend(voters());
@@ -211,14 +212,14 @@ fn routes() -> Vec<Route> {
     routes
 }
 
-/// `GET /openapi.json`.
+/// Handles `GET /openapi.json`.
 async fn openapi() -> Response {
-    // It takes longer to write than all other answers, and is always the same.
+    // Cache the document: it never changes, and is slower to build than any other response.
     static DOCUMENT: OnceLock<Bytes> = OnceLock::new();
     done(DOCUMENT.get_or_init(|| json(&contract::document(&routes()))).clone())
 }
 
-/// The router; `front` has the checks before it.
+/// Builds the router. The `front` module runs the access checks before it.
 pub(super) fn router(api: Api) -> Router {
     let routes = routes();
     let paths: Vec<_> = routes.iter().map(|route| route.path).collect();
@@ -226,7 +227,7 @@ pub(super) fn router(api: Api) -> Router {
         .into_iter()
         .fold(Router::new(), |router, Route { path, handler, .. }| router.route(path, handler));
     router
-        // Without a slash, for a proxy may have a path of its own before it.
+        // Redirect to a relative path, because a reverse proxy may add its own prefix.
         .route("/", routing::get(|| async { Redirect::temporary("ui") }))
         .fallback(move |uri: Uri| ready(unknown_path(uri.path(), &paths)))
         .method_not_allowed_fallback(wrong_method)
@@ -249,7 +250,8 @@ async fn wrong_method(method: Method, uri: Uri) -> Problem {
 mod tests {
     use super::*;
 
-    /// The rows of the page's table of paths: method and path, and the meaning. An example of the body may follow the path.
+    /// Parses the route table of the API reference into (method and path, description) pairs. Ignores an example body
+    /// after the path.
     fn rows(readme: &str) -> Vec<(&str, &str)> {
         let (_, table) = readme.split_once("| path | answers |\n|---|---|\n").unwrap();
         let rows = table.lines().take_while(|line| line.starts_with('|'));

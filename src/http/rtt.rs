@@ -1,4 +1,4 @@
-//! `GET /v1/rtt`: the round trip between two members, measured or estimated.
+//! Handles `GET /v1/rtt`, which returns the measured or estimated round-trip time between two members.
 
 use axum::{
     extract::State,
@@ -22,7 +22,7 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
     let index = |snapshot: &Snapshot| snapshot.membership.index;
     let snapshot = api.snapshot(&query, index).await?;
     let body = json(&rtt(&snapshot, query.one("from")?, query.one("to")?)?);
-    // Round trips change without the index.
+    // Derive the ETag from the body, because round-trip times change without increasing the index.
     Ok(Answer::by_content(index(&snapshot), body).to_client(&headers))
 }
 
@@ -54,7 +54,7 @@ fn rtt(snapshot: &Snapshot, from: Option<&str>, to: Option<&str>) -> Result<Rtt,
     Ok(answer)
 }
 
-/// The one member with this id or name; `key` is the query key that names it.
+/// Finds the single member whose id or name is `text`. `key` names the query parameter in error messages.
 fn find<'a>(snapshot: &'a Snapshot, key: &str, text: &str) -> Result<&'a Member, Problem> {
     let members = &snapshot.membership.members;
     if let Some(member) =
@@ -65,7 +65,7 @@ fn find<'a>(snapshot: &'a Snapshot, key: &str, text: &str) -> Result<&'a Member,
     let named: Vec<_> = members.values().filter(|member| member.name.as_str() == text).collect();
     let living: Vec<_> = named.iter().copied().filter(|member| member.status.is_active()).collect();
     match (named.as_slice(), living.as_slice()) {
-        // Of several of one name the living one is meant: the others were before it.
+        // If several members share the name, choose the live one; the others are its predecessors.
         ([member], _) | (_, [member]) => Ok(*member),
         ([_, _, ..], _) => {
             let ids: Vec<_> = named.iter().map(|member| member.id.to_string()).collect();
@@ -111,7 +111,7 @@ mod tests {
         });
         assert_eq!(asked(&snapshot, Some("node-2"), &third), unknown);
         let members = &mut Arc::make_mut(&mut snapshot.membership).members;
-        // Sample member 2 is 5 ms from the origin and 1 ms high.
+        // Sample member 2 is 5 ms from the origin and has a height of 1 ms.
         members.get_mut(&sample::id(3)).unwrap().coordinate = Coordinate::new([0.0; 3], 0.002, 0.4).ok();
         let estimated = serde_json::json!({
             "from": end(2), "to": end(3), "rtt_s": 0.008, "basis": "estimated", "relative_error": 0.4,

@@ -1,4 +1,4 @@
-//! A cluster of three for the tests of this layer.
+//! Provides a three-node cluster fixture for the HTTP tests.
 
 use std::{
     collections::BTreeMap,
@@ -28,16 +28,17 @@ use crate::{
     wire::Secrecy,
 };
 
-/// 2026-11-22T18:00:00Z.
+/// The sample agent's start time since the Unix epoch: 2026-11-22T18:00:00Z.
 const STARTED: Duration = Duration::from_secs(1_795_370_400);
 
-/// The id of node `number`.
+/// Returns the id of sample node `number`.
 pub(super) fn id(number: u8) -> NodeId {
     let bytes = uuid::Builder::from_unix_timestamp_millis(number.into(), &[number; 10]).into_uuid();
     bytes.try_into().unwrap()
 }
 
-/// An API over that cluster at index 7, the end that publishes new snapshots, and the one that stops the server.
+/// Returns API state for the sample cluster at index 7, a sender that publishes new snapshots, and a sender that
+/// signals shutdown.
 pub(super) fn api() -> (Api, watch::Sender<Arc<Snapshot>>, watch::Sender<bool>) {
     let host = Host { name: "box".to_owned(), is_root: true, ..Host::default() };
     let config = Config::resolve(&Options::default(), &host).unwrap();
@@ -52,7 +53,7 @@ pub(super) fn api() -> (Api, watch::Sender<Arc<Snapshot>>, watch::Sender<bool>) 
     (Api { handle: Handle::new(seen, commands).into(), shared: Arc::new(shared) }, snapshots, stop)
 }
 
-/// The cluster when its membership has this index.
+/// Returns a snapshot of the sample cluster with the given membership index.
 pub(super) fn snapshot(index: u64) -> Snapshot {
     #[expect(
         clippy::disallowed_methods,
@@ -108,7 +109,7 @@ pub(super) fn snapshot(index: u64) -> Snapshot {
     }
 }
 
-/// A different count for every counter, so that two that change places show.
+/// Returns counters that all have different values, so that tests detect two swapped fields.
 pub(super) fn counters() -> Counters {
     Counters {
         datagrams_in: 1,

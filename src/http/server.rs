@@ -1,4 +1,4 @@
-//! The accept loops and their connections: bounded in number, in time, and at the end.
+//! Accepts and serves HTTP connections, with connection limits, timeouts and graceful shutdown.
 
 use std::{
     pin::pin,
@@ -29,9 +29,11 @@ use super::{
 };
 use crate::accepting::{AcceptFailures, Crowd};
 
-/// Accepts connections, each of which takes one of the `places`, until the server stops; then lets the answers in flight
-/// finish. In a crowd each new client sends the eldest one away, which goes at once if nothing is being done for it, and else with
-/// its answer.
+/// Accepts connections until shutdown, then lets in-flight responses finish. Each connection holds one permit from
+/// `places`.
+///
+/// Once many connections are open, each new one evicts the oldest. An evicted connection closes immediately if it is
+/// idle, and otherwise after its current response.
 pub(super) async fn accept(
     listener: Listener,
     front: Arc<Front>,
@@ -47,7 +49,7 @@ pub(super) async fn accept(
             (listener.accept().await, place)
         };
         let (accepted, place) = tokio::select! {
-            // Those that have ended first: each holds its memory until then.
+            // Reap finished connection tasks before accepting more, because each holds memory until it is joined.
             biased;
             () = stopping.wait() => break,
             Some(ended) = connections.join_next() => {
@@ -86,7 +88,7 @@ pub(super) async fn accept(
     }
 }
 
-/// Serves one connection until it ends, is sent away or the server stops.
+/// Serves one connection until it closes, it is evicted or the HTTP server shuts down.
 async fn converse(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     arrival: Arrival,
@@ -124,7 +126,7 @@ async fn converse(
         .max_headers(HEADERS_MAX)
         .max_header_size(HEAD_MAX)
         .max_buf_size(HEAD_MAX);
-    // Pinned where it is made: a second place for it would double the memory of a client.
+    // Pin the future where it is created: moving it would double the memory used per connection.
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
@@ -133,7 +135,7 @@ async fn converse(
             connection.await
         }
         Ok(()) = sent_away => {
-            // Perhaps it has just come, and its request is on the way.
+            // The client may have only just connected, so give its first request time to arrive.
             let is_new = !has_asked.load(Ordering::Relaxed);
             let has_ended = is_new && timeout(HEAD_WITHIN_CROWD, connection.as_mut()).await.is_ok();
             if has_ended || !has_asked.load(Ordering::Relaxed) {

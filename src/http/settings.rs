@@ -1,4 +1,4 @@
-//! The configuration as `GET /v1/info` shows it: secrets masked.
+//! Converts the configuration to the form shown by `GET /v1/info`, with secrets masked.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use crate::{
     config::Config,
 };
 
-/// The configuration, each field as the flag of that name was given.
+/// Converts the configuration to its API form, with one field per flag.
 pub(super) fn settings(config: &Config) -> Settings {
     Settings {
         retry_join: config.seed_specs(),

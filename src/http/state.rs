@@ -1,4 +1,4 @@
-//! The state that every request can reach, and the wait for a change of it.
+//! Holds the state shared by all request handlers, and implements long polling.
 
 use std::sync::Arc;
 
@@ -23,27 +23,27 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// A handle on the agent, and the part of the server that all requests share.
+/// The state passed to every request handler: a handle to the agent, and the HTTP server's shared state.
 #[derive(Debug, Clone)]
 pub(super) struct Api {
-    /// Shared, since the router clones this several times for each request.
+    /// The handle to the agent. It is in an `Arc` because the router clones this state several times per request.
     pub(super) handle: Arc<Handle>,
     pub(super) shared: Arc<Shared>,
 }
 
-/// State of the server, the same for all requests.
+/// The HTTP server's state, shared by all requests.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) configuration: Configuration,
-    /// A driver of the server beside this agent, if it is of a known kind.
+    /// The driver for the local server, if `--server` is set.
     pub(super) driver: Option<Box<dyn Driver>>,
     pub(super) capacity: Capacity,
-    /// One permit for each request that waits for a change.
+    /// The semaphore that limits concurrent long polls and event streams.
     pub(super) polls: Arc<Semaphore>,
     pub(super) last_report: LastReport,
     pub(super) rendered: Rendered,
     pub(super) requests: Requests,
-    /// Long answers that clients have not taken yet.
+    /// The memory quota for large responses that clients have not read yet.
     pub(super) untaken: Arc<Budget>,
     pub(super) stopping: Stopping,
 }
@@ -67,8 +67,8 @@ impl Shared {
 }
 
 impl Api {
-    /// The latest snapshot, or, for a long poll, the first one whose `index` differs from the client's. An index larger
-    /// than the current one comes from a previous run of the agent and counts as changed.
+    /// Returns the latest snapshot or, for a long poll, waits for one whose `index` differs from the client's. An index
+    /// larger than the current one comes from a previous run of the agent and counts as changed.
     pub(super) async fn snapshot(
         &self,
         query: &Query,
@@ -81,7 +81,7 @@ impl Api {
         }
     }
 
-    /// A place among the requests that wait for a change.
+    /// Acquires a permit for a long poll or event stream. Fails with 503 if the limit is reached.
     pub(super) fn place_to_wait(&self) -> Result<OwnedSemaphorePermit, Problem> {
         self.shared.polls.clone().try_acquire_owned().map_err(|_| {
             Problem::new(

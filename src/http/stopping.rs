@@ -1,8 +1,8 @@
-//! The end of the server, for everything that has to end with it.
+//! Signals the HTTP server's shutdown to connections, long polls and event streams.
 
 use tokio::sync::watch;
 
-/// A sign that the server stops. The sender holds true once it does.
+/// A shutdown signal for the HTTP server. The watched value becomes true when shutdown begins.
 #[derive(Debug, Clone)]
 pub(super) struct Stopping(watch::Receiver<bool>);
 
@@ -11,7 +11,7 @@ impl Stopping {
         Self(stopping)
     }
 
-    /// Completes when the server stops, or if it is gone already.
+    /// Waits until the HTTP server begins to shut down. Returns immediately if it has already stopped.
     pub(super) async fn wait(&self) {
         self.0.clone().wait_for(|stopping| *stopping).await.ok();
     }

@@ -1,5 +1,5 @@
-//! The check of the token, if the agent has one: changes need it on every address. On an address that other hosts reach,
-//! everything needs it but the probes, which tell nothing that is worth hiding.
+//! Checks the API bearer token, if one is configured. Writes require it on every listener. On listeners that other
+//! hosts can reach, reads require it too, except for the health probes, which reveal nothing sensitive.
 
 use axum::{
     extract::Request,
@@ -13,10 +13,10 @@ use axum::{
 use super::{listener::Reach, problem::Problem};
 use crate::token::Token;
 
-/// Paths for an orchestrator's probes, which bring no token.
+/// The health probe paths, which an orchestrator calls without a token.
 pub(super) const PROBES: [&str; 2] = ["/livez", "/readyz"];
 
-/// The answer to a request that needs the token and does not bring it; `None` for all others.
+/// Returns a 401 response if the request requires the token and lacks it, and `None` otherwise.
 pub(super) fn refusal(request: &Request, reach: Reach, token: Option<&Token>) -> Option<Response> {
     if !needs_token(request, reach) || has_token(request, token, reach) {
         return None;
@@ -34,8 +34,8 @@ fn needs_token(request: &Request, reach: Reach) -> bool {
     !reads || (reach == Reach::Exposed && !PROBES.contains(&request.uri().path()))
 }
 
-/// True if the request brings the token. Without a token clients on this host may do everything; the configuration
-/// refuses an exposed address without one.
+/// Returns true if the request carries the token. If no token is configured, all local clients are authorised;
+/// configuration validation rejects an exposed address without a token.
 fn has_token(request: &Request, token: Option<&Token>, reach: Reach) -> bool {
     let Some(token) = token else { return reach == Reach::Local };
     let mut given = request.headers().get_all(AUTHORIZATION).iter();

@@ -1,4 +1,4 @@
-//! `GET /ui`: the live page, one file without external resources.
+//! Handles `GET /ui`, which serves the live status page as one self-contained HTML file.
 
 use axum::{
     http::{

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::snapshot::printable_time;
 
-/// True if hyper cannot format the current time.
+/// Returns true if hyper cannot format the current time, so this fallback must serve the connection.
 #[expect(clippy::disallowed_methods, reason = "checks the clock that hyper reads")]
 pub(super) fn is_needed() -> bool {
     let now = SystemTime::now();

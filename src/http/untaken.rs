@@ -1,4 +1,4 @@
-//! Answers that their clients have not taken yet: long ones are counted, so that clients which do not read cannot fill the memory.
+//! Limits the total size of large responses that clients have not read yet, so that slow readers cannot exhaust memory.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -15,7 +15,8 @@ use http_body_util::BodyExt as _;
 use super::{bounds::UNCOUNTED_MAX, problem::Problem};
 use crate::budget::Budget;
 
-/// Passes on an answer if there is room for it; clients on one host are one source.
+/// Charges a large response to the quota until its body is dropped, or replaces it with a 503 if the quota is
+/// exhausted. All clients share one quota.
 pub(super) fn count(response: Response, untaken: &Arc<Budget>) -> Response {
     let Some(length) = response.body().size_hint().exact().filter(|length| *length > UNCOUNTED_MAX) else {
         return response;
@@ -28,7 +29,7 @@ pub(super) fn count(response: Response, untaken: &Arc<Budget>) -> Response {
     let (mut parts, body) = response.into_parts();
     parts.headers.entry(CONTENT_LENGTH).or_insert(HeaderValue::from(length));
     let counted = body.map_frame(move |frame| {
-        // Given back with the body.
+        // Capture the reservation, so that it is released when the body is dropped.
         let _held = &held;
         frame
     });

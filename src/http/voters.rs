@@ -1,4 +1,5 @@
-//! `GET /v1/voters` and `POST /v1/voters/{add,remove,replace}`: the members of the servers' own group.
+//! Handles `GET /v1/voters` and `POST /v1/voters/{add,remove,replace,recover}`, which list and change the server
+//! cluster's membership.
 
 use std::time::Duration;
 
@@ -34,7 +35,8 @@ use crate::{
 const RECOVER_SHAPE: &str =
     r#"send {"keep":"…","i_will_lose_data":true} at the agent of the server that is kept"#;
 const SHAPE: &str = r#"send {"node":"…"} with an agent's or a member's id or name"#;
-/// Time for an answer from the agent beside the leader: four seconds for its server's answer, three for its look, five for a change.
+/// The timeout for a response from the leader's agent. It covers 4 s to poll its server, 3 s to check the members and 5
+/// s to apply a change.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(13);
 
 fn index(snapshot: &Snapshot) -> u64 {
@@ -68,7 +70,7 @@ pub(super) async fn replace(
     wish(&api, Verb::Replace, read(&headers, body, SHAPE).await?).await
 }
 
-/// A majority is lost: the server of this agent is the only voter from now on, and comes up alone.
+/// Starts recovery from quorum loss, which makes the local server the cluster's only voter.
 pub(super) async fn recover(
     State(api): State<Api>,
     headers: HeaderMap,
@@ -85,7 +87,8 @@ fn get_now(api: &Api) -> Result<Response, Problem> {
     Ok(done(json(&voters(api, &api.handle.snapshot())?)))
 }
 
-/// The cluster, if its majority is lost as far as this agent can see, and its server is the one to keep.
+/// Checks the preconditions for quorum recovery and returns the cluster id. Quorum must be lost in this agent's view,
+/// the local server must be the one to keep, and the request must accept data loss.
 fn recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -> Result<ClusterId, String> {
     let can_recover =
         api.shared.driver.as_deref().is_some_and(|driver| driver.kind().facts().recovery.is_some());
@@ -138,7 +141,7 @@ fn unknown_state(api: &Api, seen: &Seen) -> Option<String> {
     })
 }
 
-/// Takes a wish to the agent beside the leader.
+/// Forwards a membership change request to the leader's agent and returns its response.
 async fn wish(api: &Api, verb: Verb, request: WishRequest) -> Result<Response, Problem> {
     let (leader, name) = leader(api, &api.handle.snapshot())?;
     let node = former_id::resolve_text(&api.handle.snapshot().membership, &request.node);
@@ -168,8 +171,8 @@ fn seen(snapshot: &Snapshot) -> Result<&Seen, Problem> {
     })
 }
 
-/// The agent beside the leader, with its name: by the server here, else by the word that it has said about it. Nobody knows one while
-/// the servers elect another.
+/// Returns the id and name of the leader's agent. Uses the leader reported by the local server, or else the agent that
+/// recently sent an admission status for that server. Fails if no leader is known, such as during an election.
 fn leader(api: &Api, snapshot: &Snapshot) -> Result<(NodeId, String), Problem> {
     let seen = seen(snapshot)?;
     let by_server = seen.leader.as_ref().and_then(|leader| leader.id);
@@ -188,7 +191,7 @@ fn leader(api: &Api, snapshot: &Snapshot) -> Result<(NodeId, String), Problem> {
 
 fn voters(api: &Api, snapshot: &Snapshot) -> Result<VotersResponse, Problem> {
     let seen = seen(snapshot)?;
-    // Others may have reported a newer list than this server has shown so far: a vote that they tell of is one.
+    // Other agents may have reported a newer voter list than the local server has applied. If so, count its voters too.
     let is_newer = |cluster: &&Cluster| seen.applied.is_some_and(|applied| cluster.config_index > applied);
     let newer = snapshot.founding.cluster.as_ref().filter(is_newer);
     let has_vote = |id| newer.is_some_and(|cluster| cluster.has_voter(id));
