@@ -1,12 +1,12 @@
-//! A real Raft group of three, bootstrapped through the library: three servers in one process, each with its own agent
-//! inside, its own state directory and its own Raft node behind a TCP port.
+//! Bootstraps a real three-node Raft cluster through the library. The three servers run in one process, each with its
+//! own embedded agent, state directory and Raft node listening on a TCP port.
 //!
 //! ```sh
 //! cargo run --no-default-features --example embedded
 //! ```
 //!
-//! `Server::start` and `Candidate::bootstrap` show the part of a server of yours. Any user of openraft writes a
-//! `store` and a `network` like these.
+//! `Server::start` and `Candidate::bootstrap` show what your own server has to do. The `store` and `network` modules
+//! are ordinary openraft plumbing.
 
 mod network;
 mod store;
@@ -49,16 +49,16 @@ use self::{
     store::{KeyValue, LogStore, Put, State, StateMachine},
 };
 
-/// Time for the whole story: it takes some five seconds, and a busy machine gets more.
+/// Timeout for the whole example. It normally takes about five seconds; the rest is headroom for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Interval of Raft's heartbeats.
+/// Raft heartbeat interval.
 const HEARTBEAT_MS: u64 = 100;
-/// Shortest election time-out of Raft: ten missed heartbeats, because three nodes beside a compiler on two cores are
-/// late, not dead.
+/// Minimum Raft election timeout: ten missed heartbeats. Three nodes that share two cores with a compiler can be slow
+/// without having failed.
 const ELECTION_MIN_MS: u64 = 1_000;
-/// Longest election time-out of Raft: twice the shortest, so that two nodes seldom stand at once.
+/// Maximum Raft election timeout: twice the minimum, so that two nodes rarely start an election at the same time.
 const ELECTION_MAX_MS: u64 = 2_000;
-/// The endpoint under which the servers find each other's Raft port.
+/// Name of the endpoint under which each server advertises its Raft port.
 const RAFT: &str = "raft";
 
 fn main() -> ExitCode {
@@ -73,7 +73,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Bootstraps, writes, loses the leader, writes again, and leaves.
+/// Runs the example: bootstraps the cluster, writes a value, crashes the leader, writes again, and shuts down.
 pub(crate) async fn story(out: &mut (dyn Write + Send)) -> Result<(), Failed> {
     let home = Home(std::env::temp_dir().join(format!("chronik-agent-embedded-{}", std::process::id())));
     timeout(PATIENCE, tell(&home.0, out)).await.map_err(|_| Failed::TooSlow)?
@@ -130,7 +130,7 @@ async fn tell(home: &Path, out: &mut (dyn Write + Send)) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Writes through the leader, and returns its id.
+/// Writes a value through the leader, and returns the leader's id.
 async fn write(
     servers: &BTreeMap<u16, Server>,
     key: &str,
@@ -150,7 +150,7 @@ async fn write(
                 writeln!(out, "{name}: leads in term {term}; {key}={value} is committed as entry {index}")?;
                 return Ok(leader.id);
             }
-            // It leads no more: another server knows the new leader.
+            // That server is no longer the leader; ask the next server for the new one.
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {}
             Err(error) => return Err(Failed::raft(error)),
         }
@@ -158,7 +158,7 @@ async fn write(
     Err(Failed::Raft("no server is left to write to".to_owned()))
 }
 
-/// Reads the value from every server's own state, as soon as it is there.
+/// Waits until the value appears in each server's local state, and prints it.
 async fn read(
     servers: &BTreeMap<u16, Server>,
     key: &str,
@@ -174,7 +174,7 @@ async fn read(
     Ok(())
 }
 
-/// A server whose agent runs, before the decision.
+/// A server whose agent is running but has not made its bootstrap decision yet.
 struct Candidate {
     name: String,
     handle: Handle,
@@ -182,20 +182,20 @@ struct Candidate {
     tasks: JoinSet<Result<(), Failed>>,
 }
 
-/// A server that is a member of the group.
+/// A server that is a member of the Raft cluster.
 struct Server {
     name: String,
-    /// The founder's number is the Raft node's id: the same on every node.
+    /// The Raft node id. It is the server's ordinal among the founders, on which all nodes agree.
     id: u16,
     handle: Handle,
     raft: Raft<KeyValue>,
     state: watch::Receiver<State>,
-    /// The agent, and the listener for Raft; they end with this set at the latest.
+    /// The agent task and the Raft listener task. Dropping the set aborts both.
     tasks: JoinSet<Result<(), Failed>>,
 }
 
 impl Server {
-    /// Binds the Raft port first, since the agent is to announce it, then the agent itself.
+    /// Binds the Raft port and starts the agent. The port is bound first because the agent advertises it.
     async fn start(name: &str, state_dir: &Path, seed: Option<SocketAddr>) -> Result<Candidate, Failed> {
         let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let listener = TcpListener::bind(any_port).await?;
@@ -225,18 +225,18 @@ impl Server {
         Ok(Candidate { name: name.to_owned(), handle, listener, tasks })
     }
 
-    /// Ends where it stands, as a crash would.
+    /// Stops the server abruptly, simulating a crash.
     async fn crash(self) -> Result<String, Failed> {
         drop(self.tasks);
         self.raft.shutdown().await?;
         Ok(self.name)
     }
 
-    /// Says goodbye to the other agents and stops.
+    /// Sends a leave message to the other agents and stops the server.
     async fn leave(mut self) -> Result<String, Failed> {
         self.handle.leave().await?;
         self.raft.shutdown().await?;
-        // Only the agent ends: the other task listens for ever.
+        // This joins the agent task: the Raft listener never finishes.
         self.tasks.join_next().await.transpose()?.transpose()?;
         Ok(self.name)
     }
@@ -247,15 +247,16 @@ impl Candidate {
         self.handle.snapshot().about.bound
     }
 
-    /// Awaits the decision, carries it out, and reports that the group exists; returns the decision in words too.
+    /// Waits for the bootstrap decision, carries it out, and reports to the agent that the cluster exists. Returns the
+    /// server and a description of the decision.
     async fn bootstrap(mut self) -> Result<(Server, String), Failed> {
-        // A server that lives and dies with its agent needs no heartbeat. The id stands for the server's data: a server
-        // that keeps any keeps its id there too.
+        // A server that runs in the same process as its agent needs no heartbeat. The id identifies the server's data,
+        // so a server with persistent data stores the id with that data.
         let report = ServerReport { once: true, ..ServerReport::blank(self.name.clone().try_into()?) };
         self.handle.attest(report).await?;
         let (group, initialise) = match self.handle.decision().await? {
             Decision::Bootstrap(group) => (group, true),
-            // Another founder was so quick that the group exists: its leader sends the log.
+            // Another founder has already initialised the cluster; the leader will replicate the log to this node.
             Decision::Resume(group) => (group, false),
             other @ (Decision::Wait { .. } | Decision::Join(_) | Decision::Conflict(_)) => {
                 return Err(Failed::Decision { name: self.name, decision: Box::new(other) });
@@ -270,7 +271,7 @@ impl Candidate {
         self.tasks.spawn(async move { Ok(serve(listener, served).await?) });
         if initialise {
             match raft.initialize(members(&group)?).await {
-                // Refused if another founder was first, whose group has the same members.
+                // `NotAllowed` means that another founder initialised the cluster first, with the same members.
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
                 Err(error) => return Err(Failed::raft(error)),
             }
@@ -283,7 +284,7 @@ impl Candidate {
     }
 }
 
-/// Exactly the founders, by their ordinals.
+/// Returns the initial Raft membership: exactly the founders, keyed by their ordinals.
 fn members(group: &Group) -> Result<BTreeMap<u16, BasicNode>, Failed> {
     let name: EndpointName = RAFT.parse()?;
     let member = |(id, founder): (u16, &Founder)| {
@@ -294,7 +295,8 @@ fn members(group: &Group) -> Result<BTreeMap<u16, BasicNode>, Failed> {
     (1..).zip(&group.founders).map(member).collect()
 }
 
-/// Reports the voters to the agent, once they are committed. A server whose voters change reports them again.
+/// Waits until the Raft membership is committed, then reports the voters to the agent. A server must report them again
+/// whenever they change.
 async fn report_established(handle: &Handle, raft: &Raft<KeyValue>, group: &Group) -> Result<(), Failed> {
     let is_committed = |seen: &RaftMetrics<u16, BasicNode>| {
         seen.last_applied.is_some() && seen.last_applied >= *seen.membership_config.log_id()
@@ -303,7 +305,7 @@ async fn report_established(handle: &Handle, raft: &Raft<KeyValue>, group: &Grou
     let voters = seen.map_err(Failed::raft)?.membership_config;
     let report = EstablishedReport {
         cluster_id: group.cluster_id,
-        // openraft counts from 0, which to the agent means that nothing has been reported.
+        // openraft's log indexes start at 0, but the agent treats 0 as "nothing reported".
         config_index: Some(voters.log_id().map_or(0, |id| id.index) + 1),
         adopt: false,
         voters: voters.voter_ids().map(|id| VoterRef::Ordinal(id).into()).collect(),
@@ -323,7 +325,7 @@ fn raft_config() -> Result<openraft::Config, Failed> {
     config.validate().map_err(Failed::raft)
 }
 
-/// The servers' state directories, removed at the end of the story.
+/// The directory that holds the servers' state directories. It is removed on drop.
 struct Home(PathBuf);
 
 impl Drop for Home {
@@ -332,7 +334,7 @@ impl Drop for Home {
     }
 }
 
-/// Reason for which the story ended early.
+/// An error that ends the example early.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failed {
     #[error("the agent's configuration: {0}")]

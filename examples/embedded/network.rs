@@ -1,5 +1,5 @@
-//! The network of the Raft nodes: one request and one reply a TCP connection, as JSON; each ends with its direction of
-//! the stream.
+//! Implements the Raft transport. Each TCP connection carries one JSON request and one JSON response, and each message
+//! ends when its sender closes that direction of the stream.
 
 use std::io;
 
@@ -25,13 +25,13 @@ enum Request {
     Snapshot { vote: Vote<u16>, meta: SnapshotMeta<u16, BasicNode>, state: Box<State> },
 }
 
-/// Answers the other Raft nodes, until the listener fails.
+/// Serves requests from the other Raft nodes until the listener fails.
 pub(crate) async fn serve(listener: TcpListener, raft: Raft<KeyValue>) -> io::Result<()> {
     let mut open = JoinSet::new();
     loop {
         let (stream, _) = listener.accept().await?;
         open.spawn(answer(stream, raft.clone()));
-        // The caller repeats one that breaks off.
+        // Reap finished tasks and ignore their errors: the sender retries a failed request.
         while open.try_join_next().is_some() {}
     }
 }
@@ -49,7 +49,7 @@ async fn answer(mut stream: TcpStream, raft: Raft<KeyValue>) -> io::Result<()> {
     stream.write_all(&reply).await
 }
 
-/// Connects to the other Raft nodes.
+/// Factory for clients of the other Raft nodes.
 pub(crate) struct Network;
 
 impl RaftNetworkFactory<KeyValue> for Network {
@@ -60,7 +60,7 @@ impl RaftNetworkFactory<KeyValue> for Network {
     }
 }
 
-/// Another Raft node.
+/// A client for one remote Raft node.
 pub(crate) struct Remote {
     target: u16,
     addr: String,

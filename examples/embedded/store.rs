@@ -1,4 +1,4 @@
-//! The values that the group agrees on. A Raft node keeps them in memory, and so for one life only.
+//! Implements the Raft log and the key-value state machine. Both are held in memory and do not survive a restart.
 
 use std::{collections::BTreeMap, fmt::Debug, ops::RangeBounds};
 
@@ -11,18 +11,18 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 openraft::declare_raft_types!(
-    /// The types of this group.
+    /// The openraft type configuration for this cluster.
     pub(crate) KeyValue: D = Put, R = (), NodeId = u16, Node = BasicNode, SnapshotData = State
 );
 
-/// The one command.
+/// The state machine's only command: set a key to a value.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Put {
     pub(crate) key: String,
     pub(crate) value: String,
 }
 
-/// The log and the vote. A watch channel is the cell that its readers share.
+/// In-memory storage for the Raft log and vote. The watch channel serves as a cell shared with log readers.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LogStore(watch::Sender<Log>);
 
@@ -89,7 +89,7 @@ impl RaftLogStorage<KeyValue> for LogStore {
     }
 }
 
-/// The result of the committed entries. It is its own snapshot: small, and immutable once cloned.
+/// The state produced by applying the committed entries. It is small, so a clone of it serves as the snapshot.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct State {
     applied: Option<LogId<u16>>,

@@ -1,6 +1,7 @@
-//! Polls the provider of a spec and prints the addresses, one a line: `discover SPEC [TIMES]`.
+//! Polls the provider named in a spec and prints the addresses, one per line: `discover SPEC [TIMES]`.
 //!
-//! Warnings and errors go to standard error. Exit code 0: addresses, 2: none, 4: the provider failed, 64: wrong usage.
+//! Warnings and errors go to standard error. The exit code is 0 if addresses were found, 2 if there were none, 4 if the
+//! provider failed, and 64 for a usage error.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "this is a command, and they are its output")]
 
@@ -8,7 +9,7 @@ use std::{env, process::ExitCode};
 
 use chronik_providers::{Discover, Spec};
 
-/// The port of seeds that come without one.
+/// Default port for seed addresses that have none.
 const GOSSIP_PORT: u16 = 7946;
 
 #[tokio::main(flavor = "current_thread")]

@@ -1,4 +1,4 @@
-//! Addresses as people write them: `host`, `host:port`, `10.0.0.1:7946`, `::1`, `[::1]:7946`.
+//! Parses addresses in the forms that users write: `host`, `host:port`, `10.0.0.1:7946`, `::1`, `[::1]:7946`.
 
 use std::{
     fmt, io,
@@ -7,10 +7,11 @@ use std::{
     str::FromStr,
 };
 
-/// Longest label of a name, in characters (RFC 1035).
+/// Maximum length of a DNS label, in characters (RFC 1035).
 const MAX_LABEL: usize = 63;
 
-/// Longest name without its final dot, in characters: 255 bytes on the wire (RFC 1035), less a length and the root.
+/// Maximum length of a DNS name without its trailing dot, in characters: 255 bytes on the wire (RFC 1035), minus the
+/// first length byte and the root label.
 const MAX_NAME: usize = 253;
 
 /// A host, and a port if one is given: `HOST`, `HOST:PORT`, `10.0.0.1:7946`, `::1`, `[::1]`, `[::1]:7946`.
@@ -25,21 +26,21 @@ const MAX_NAME: usize = 253;
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Address {
-    /// The host, by number or by name.
+    /// The host: an IP address or a name.
     pub host: Host,
-    /// The port; `None` if the text has none, and the port depends on who reads it.
+    /// The port; `None` if the text has none, in which case the caller supplies a default.
     pub port: Option<NonZeroU16>,
 }
 
 impl Address {
-    /// The port, or `default_port` if the text has none.
+    /// Returns the port, or `default_port` if the address has none.
     #[must_use]
     pub fn port_or(&self, default_port: u16) -> u16 {
         self.port.map_or(default_port, NonZeroU16::get)
     }
 }
 
-/// Splits a list of addresses at commas, semicolons and whitespace (also of zero width), and removes quotes.
+/// Splits a list of addresses at commas, semicolons and whitespace (including zero-width spaces), and removes quotes.
 pub(crate) fn words(list: &str) -> impl Iterator<Item = &str> {
     let is_separator = |c: char| c.is_whitespace() || matches!(c, ',' | ';' | '"' | '\'' | '\u{200b}');
     list.split(is_separator).filter(|word| !word.is_empty())
@@ -53,7 +54,7 @@ pub(crate) fn without_brackets(list: &str) -> &str {
     inner.filter(|inner| !begins_with_ipv6(inner)).unwrap_or(list)
 }
 
-/// The `HOST[:PORT]` of a URL. Any other word is returned unchanged.
+/// Returns the `HOST[:PORT]` part of a URL. Text that is not a URL is returned unchanged.
 pub(crate) fn authority(word: &str) -> &str {
     let Some((_, rest)) = word.split_once("://") else { return word };
     let authority = rest.split(['/', '?']).next().unwrap_or(rest);
@@ -82,18 +83,17 @@ impl FromStr for Address {
     }
 }
 
-/// A host by number or by name: `10.0.0.1`, `::1`, `[::1]`, `node-1.example.com`.
+/// An IP address or a host name: `10.0.0.1`, `::1`, `[::1]`, `node-1.example.com`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Host {
-    /// An address, which needs no look-up.
+    /// An IP address, which needs no DNS lookup.
     Ip(IpAddr),
-    /// A name.
+    /// A host name.
     Name(HostName),
 }
 
 impl Host {
-    /// Looks up the addresses of this host with the system's resolver, which knows `/etc/hosts` too. May take
-    /// as long as that likes.
+    /// Resolves this host with the system resolver, which also consults `/etc/hosts`. Applies no timeout of its own.
     pub(crate) async fn lookup(&self) -> io::Result<Vec<IpAddr>> {
         let name = match self {
             Self::Ip(ip) => return Ok(vec![*ip]),
@@ -128,20 +128,20 @@ impl fmt::Display for Host {
     }
 }
 
-/// A name that a name server can be asked for: labels of 1 to 63 letters, digits, `-` and `_` with dots between them, 253
-/// characters at most (RFC 1035, RFC 1123; `_` for service names). No label begins or ends with `-`, the last one is not
-/// all digits, and a final dot is allowed. Case is kept.
+/// A valid DNS host name: dot-separated labels of 1 to 63 letters, digits, `-` and `_`, at most 253 characters in total
+/// (RFC 1035, RFC 1123; `_` is allowed for service names). No label begins or ends with `-`, the last label is not all
+/// digits, and a trailing dot is allowed. Case is preserved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostName(String);
 
 impl HostName {
-    /// The name as it was written, in ASCII.
+    /// Returns the name as it was written. It is always ASCII.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// A name without the checks, so that tests have one whose look-up fails before a name server is asked.
+    /// Creates a name without validation, so that tests can use one whose lookup fails before any DNS query is sent.
     #[cfg(test)]
     pub(crate) fn unchecked(name: String) -> Self {
         Self(name)
@@ -179,7 +179,8 @@ impl fmt::Display for HostName {
     }
 }
 
-/// Fault of a text that is no address, host or port. The sentence completes "`TEXT` " and ends with the remedy.
+/// An error from parsing an address, host or port. The message is meant to follow the offending text, and ends with the
+/// fix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AddressFault {
     /// An opening bracket without a closing one.
@@ -188,18 +189,18 @@ pub enum AddressFault {
     /// Brackets around anything but an IPv6 address.
     #[error("has no IPv6 address between its brackets: write [IPv6]:PORT")]
     NotIpv6,
-    /// A port that is no number from 1 to 65535.
+    /// The port is not a number from 1 to 65535.
     #[error("has a bad port: a port is a number from 1 to 65535")]
     Port,
-    /// Nothing in the host's place.
+    /// The host is empty.
     #[error("names no host: write HOST or HOST:PORT")]
     NoHost,
-    /// A host that breaks the rules for names.
+    /// The host is not a valid DNS name.
     #[error(
         "is no host name: labels of 1 to 63 letters, digits, `-` and `_` with dots between them, 253 characters at most (international names in their xn-- form)"
     )]
     Name,
-    /// A host that ends in a number, as only IPv4 addresses do, but is none.
+    /// The host ends in a numeric label, as only IPv4 addresses do, but is not a valid IPv4 address.
     #[error("is no IPv4 address: write four numbers from 0 to 255 with dots between them")]
     NotIpv4,
 }
@@ -209,14 +210,14 @@ pub enum AddressFault {
 /// # Errors
 /// [`AddressFault::Port`].
 pub fn parse_port(text: &str) -> Result<NonZeroU16, AddressFault> {
-    // `parse` alone would take "+1".
+    // `parse` alone would accept "+1".
     if !text.bytes().all(|b| b.is_ascii_digit()) {
         return Err(AddressFault::Port);
     }
     text.parse().map_err(|_| AddressFault::Port)
 }
 
-/// Splits `[IPv6]` off the beginning; `None` if there is no opening bracket.
+/// Splits a leading `[IPv6]` off `text`, and returns the host and the remainder; `None` if there is no opening bracket.
 fn bracketed(text: &str) -> Result<Option<(Host, &str)>, AddressFault> {
     let Some(rest) = text.strip_prefix('[') else {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! `provider=aws`: EC2 instances and ECS tasks by tag.
+//! Implements `provider=aws`, which discovers EC2 instances and ECS tasks by tag.
 
 mod causes;
 mod credentials;
@@ -39,38 +39,41 @@ use crate::{
     spec::error::SpecError,
 };
 
-/// The provider, as the registry lists it.
+/// This provider's entry in the registry.
 pub(crate) const REGISTRATION: Registration =
     Registration { schema: &SCHEMA, read: |keys| Ok(Arc::new(Query::read(keys)?)) };
 
-/// Time for a connection. A handshake within a region takes milliseconds; three tries of this length and their pauses fit
+/// Connection timeout. A handshake within a region takes milliseconds; three attempts of this length, with backoff, fit
 /// into [`OPERATION_TIMEOUT`].
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Time for one attempt. 270 instances take 1.4 s, most of it the rendering of moto, a server in Python; a page has 1000.
+/// Timeout for one request attempt. Listing 270 instances takes 1.4 s against moto (an AWS mock written in Python),
+/// mostly spent in moto itself; a full page has 1000 instances.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time for a page: two attempts that hang and the start of a third. The SDK has no limit of its own here.
+/// Timeout for one page, including retries: two attempts that hang and the start of a third. The SDK sets no limit by
+/// default.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Time for all pages, and for region and credentials before them: no longer than the shortest interval between polls.
+/// Timeout for a whole poll: finding the region and credentials, and fetching all pages. It does not exceed the minimum
+/// poll interval.
 const POLL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Time before the end of credentials at which others are looked for: longer than a poll.
+/// How long before their expiry credentials are renewed. This is longer than a poll can take.
 const RENEW_BEFORE: Duration = Duration::from_secs(60);
 
-/// Instance metadata (IMDS), by IPv4.
+/// IPv4 endpoint of the EC2 instance metadata service (IMDS).
 const METADATA: &str = "http://169.254.169.254";
 
-/// Floor: EC2 allows an account 100 calls at once and 20 more a second in a region, shared with everything else in it. 1000
-/// agents that each ask every 15 s take three times as much, so the floor is for an agent that is alone, and the interval
-/// is the whole cluster's once its agents have met. Settled: a call every 5 min then finds the other half of a cluster that
-/// was cut in two.
+/// Poll intervals. EC2 allows an account a burst of 100 calls and then 20 per second in each region, shared with all
+/// its other API users. 1000 agents polling every 15 s would need three times that rate, so the minimum interval is for
+/// an isolated agent; once agents have found each other, the interval applies to the cluster as a whole. One call every
+/// 5 min is then enough to find the other side of a partitioned cluster.
 const CADENCE: Cadence =
     Cadence { floor: Duration::from_secs(15), settled: Duration::from_secs(300), rationed: true };
 
 impl Source for Query {
-    /// Reads the secrets once, so that a missing one shows at the start.
+    /// Creates the provider. Reads the secrets once, so that a missing one is reported at startup.
     fn connect(&self, default_port: u16) -> Result<Box<dyn Discover>, SpecError> {
         if let Credentials::Keys(keys) = &self.credentials {
             credentials::read(keys)?;
@@ -79,38 +82,38 @@ impl Source for Query {
     }
 }
 
-/// The provider, ready to be asked.
+/// The AWS provider, ready to be polled.
 struct Provider {
     spec: Query,
     default_port: u16,
-    /// The session, opened at the first poll and kept: it holds connections, and a new one costs four requests to instance
-    /// metadata. Two polls at a time may both open one; either will do.
+    /// The session, opened on the first poll and then reused: it holds connections, and opening one costs four requests
+    /// to instance metadata. Concurrent polls may each open one, which is harmless.
     session: watch::Sender<Option<Session>>,
 }
 
-/// The client of a service, and the machines for which it is asked.
+/// An EC2 or ECS client, with the filter for the machines to list.
 #[derive(Clone)]
 enum Client {
     Ec2(aws_sdk_ec2::Client, Instances),
     Ecs(aws_sdk_ecs::Client, Tasks),
 }
 
-/// A client with region and credentials.
+/// An AWS client whose region and credentials have been resolved.
 #[derive(Clone)]
 struct Session {
     client: Client,
     way: Way,
-    /// End of the credentials; `None` if they have none.
+    /// Expiry time of the credentials; `None` if they do not expire.
     expiry: Option<SystemTime>,
 }
 
 impl Session {
-    /// Tests whether the credentials outlast a poll.
+    /// Returns true if the credentials will remain valid for longer than a poll.
     fn is_good(&self) -> bool {
         self.expiry.is_none_or(|expiry| now() + RENEW_BEFORE < expiry)
     }
 
-    /// Finds region and credentials and makes a client of them.
+    /// Resolves the region and credentials, and builds a client from them.
     async fn open(spec: &Query) -> Result<Self, Failure> {
         let service = spec.sought.service();
         let settings = Settings::read(spec.credentials.profile()).await;
@@ -151,14 +154,15 @@ impl Session {
     }
 }
 
-/// The endpoint that the spec gives, or else the environment. The SDK knows it too, but takes an empty variable for one.
+/// Returns the endpoint URL from the spec, or else from the environment. The SDK reads the same variables, but mistakes
+/// an empty one for an endpoint.
 fn endpoint(spec: &Query) -> Option<String> {
     let own = format!("AWS_ENDPOINT_URL_{}", spec.sought.service().name());
     let variables = || variable(&own).or_else(|| variable("AWS_ENDPOINT_URL"));
     spec.endpoint.clone().or_else(variables)
 }
 
-/// Instance metadata, where the environment says, or else where it is.
+/// Builds an instance metadata client for the endpoint set in the environment, or else the standard endpoint.
 fn metadata() -> imds::Client {
     let direct = ProviderConfig::without_region().with_http_client(proxy::past_it());
     let builder = imds::Client::builder().configure(&direct);
@@ -211,7 +215,7 @@ impl Discover for Provider {
     }
 }
 
-/// Turns the outcome of a poll into the provider's answer.
+/// Converts the result of a poll to the provider's public result type.
 fn answer(seeds: Result<Seeds, Failure>) -> Result<Seeds, DiscoverError> {
     seeds.map_err(|e| DiscoverError { provider: NAME, kind: e.kind, message: e.message })
 }
@@ -224,7 +228,8 @@ fn timeouts() -> TimeoutConfig {
         .build()
 }
 
-/// Allows three attempts a page; beyond those, the interval between polls spares EC2.
+/// Returns the retry policy: three attempts per page. Further retries are left to the next poll, to limit the load on
+/// EC2.
 fn retries() -> RetryConfig {
     RetryConfig::standard()
         .with_max_attempts(3)

@@ -1,5 +1,5 @@
-//! The one check of what providers return, whichever it is: bounds on seconds, addresses and text, and no address that
-//! cannot be a seed.
+//! Validates the results of every provider: limits the poll duration, the number of addresses and the length of
+//! messages, and drops addresses that cannot be seeds.
 
 use std::{
     collections::BTreeSet,
@@ -15,32 +15,34 @@ use crate::{
     line::one_line,
 };
 
-/// Longest poll, above the longest that a provider sets itself, a command of 10 s that prints names of 16 s: what is late is no answer.
+/// Timeout for any poll. It exceeds the longest timeout that a provider applies itself: 10 s for a command plus 16 s to
+/// resolve the names that it prints. A later result is discarded.
 pub(crate) const LONGEST_POLL: Duration = Duration::from_secs(30);
 
-/// Most addresses of an answer: a cluster has no more members.
+/// Maximum number of addresses in a result. No cluster has more members.
 pub(crate) const MAX_ADDRS: usize = 16_384;
 
-/// Most warnings of an answer that are shown. Beyond these they are only counted.
+/// Maximum number of warnings shown per result. Further warnings are only counted.
 const MAX_WARNINGS: usize = 16;
 
-/// Longest warning or error, in characters. A denial of AWS has an encoded message of a thousand characters in it that only
-/// AWS can read.
+/// Maximum length of a warning or error, in characters. An AWS access denial includes about a thousand characters of
+/// encoded text that only AWS can decode.
 const MAX_CHARS: usize = 600;
 
-/// The kinds of addresses that the asker's socket can send to.
+/// The address families that the caller's socket can send to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
-    /// Any.
+    /// Both IPv4 and IPv6.
     All,
-    /// IPv4 alone.
+    /// IPv4 only.
     V4,
-    /// IPv6 alone.
+    /// IPv6 only.
     V6,
 }
 
 impl Reach {
-    /// The reach of a socket that is bound here. One at `[::]` reaches IPv4 as well.
+    /// Returns the address families reachable from a socket bound to `bound`. A socket bound to `[::]` also reaches
+    /// IPv4.
     #[must_use]
     pub fn of(bound: SocketAddr) -> Self {
         match bound.ip() {
@@ -59,7 +61,7 @@ impl Reach {
     }
 }
 
-/// Fault of an address that cannot be a seed; completes "`ADDRESS` ".
+/// Returns the reason why `ip` cannot be a seed, if any. The text is meant to follow the address in a message.
 pub(crate) fn fault(ip: IpAddr) -> Option<&'static str> {
     match ip {
         IpAddr::V4(ip) if ip.octets()[0] == 0 => {
@@ -75,15 +77,15 @@ pub(crate) fn fault(ip: IpAddr) -> Option<&'static str> {
     }
 }
 
-/// A provider whose answers are checked.
+/// A wrapper that applies a timeout to a provider and validates its results.
 pub(crate) struct Checked {
     /// The provider's name, as in `provider=NAME`.
     pub(crate) name: &'static str,
-    /// The provider.
+    /// The wrapped provider.
     pub(crate) provider: Box<dyn Discover>,
-    /// The addresses that the asker can use.
+    /// The address families that the caller can reach.
     pub(crate) reach: Reach,
-    /// Time for a poll.
+    /// Timeout for one poll.
     pub(crate) longest: Duration,
 }
 
@@ -102,8 +104,8 @@ impl Discover for Checked {
     }
 }
 
-/// Leaves out what cannot be a seed, with a warning. If nothing is left of a list that had something in it, that is an
-/// error: an empty answer would make the asker forget the members that it knows.
+/// Drops addresses that cannot be seeds, with a warning. Fails if that empties a non-empty list, because an empty
+/// result would make the caller forget the members that it knows.
 fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
     let Seeds { addrs, valid_for, mut warnings, instances } = seeds;
     let listed = addrs.len();
@@ -140,7 +142,7 @@ fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
     Ok(Seeds { addrs: good, valid_for, warnings, instances })
 }
 
-/// The sentence about a list of which nothing can be used.
+/// Builds the error message for a list in which no address is usable.
 fn nothing_left(listed: usize, elsewhere: Option<&SocketAddr>, reach: Reach, warnings: &[String]) -> String {
     let mut reasons = warnings.to_vec();
     if let Some(first) = elsewhere {
@@ -152,7 +154,7 @@ fn nothing_left(listed: usize, elsewhere: Option<&SocketAddr>, reach: Reach, war
     format!("none of the {listed} addresses listed can be a seed: {}", reasons.join("; "))
 }
 
-/// An IPv4 address in the clothes of IPv6 (`::ffff:10.0.0.1`) is one of IPv4.
+/// Converts an IPv4-mapped IPv6 address (`::ffff:10.0.0.1`) to plain IPv4.
 fn plain(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
@@ -168,7 +170,7 @@ fn bound(warnings: &mut Vec<String>) {
     }
 }
 
-/// One line of a length that a reader bears.
+/// Collapses `text` to one line and truncates it to a readable length.
 fn short(text: &str) -> String {
     let mut text = one_line(text);
     if let Some((end, _)) = text.char_indices().nth(MAX_CHARS) {

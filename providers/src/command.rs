@@ -1,4 +1,4 @@
-//! A command of the user's own. It has its time, and ends with it, together with whatever it has started.
+//! Runs a user-supplied shell command with a timeout. On timeout, the command and all its child processes are killed.
 
 use std::{process::Stdio, time::Duration};
 
@@ -9,16 +9,16 @@ use tokio::{
 
 use crate::{group::Group, line::one_line};
 
-/// Bytes kept of what a command complains about: the last of them say why it has failed.
+/// Number of bytes kept from the end of the command's standard error, where the reason for a failure usually is.
 const COMPLAINT: usize = 4096;
 
-/// Most characters shown of the last line of it.
+/// Maximum number of characters shown from the last line of standard error.
 const MAX_SHOWN: usize = 200;
 
-/// Runs a command by the shell, and returns what it prints: `longest` bytes at most.
+/// Runs a command through the shell, and returns its standard output, which may be at most `longest` bytes.
 ///
 /// # Errors
-/// Completes "the command ". The last line of its complaint is in it.
+/// Returns a message that completes "the command ", and includes the last line of standard error.
 pub(crate) async fn run(command: &str, time: Duration, longest: usize) -> Result<Vec<u8>, String> {
     let mut group = Group::start(command, Stdio::piped())
         .map_err(|e| format!("cannot be started, for it needs `sh`: {e}"))?;
@@ -49,7 +49,7 @@ async fn read(output: Option<impl AsyncRead + Unpin>, longest: usize) -> Result<
     Ok(bytes)
 }
 
-/// Reads everything and keeps the end.
+/// Reads a stream to its end, and returns only the last bytes.
 async fn read_end(output: Option<impl AsyncRead + Unpin>) -> Result<Vec<u8>, String> {
     let mut end = Vec::new();
     let Some(mut output) = output else { return Ok(end) };
@@ -87,7 +87,7 @@ mod tests {
             ("echo first >&2; echo last >&2; echo >&2; exit 3", "failed (exit status: 3): last"),
             ("exit 1", "failed (exit status: 1)"),
             ("kill -9 $$", "failed (signal: 9 (SIGKILL))"),
-            // Neither flood ends by itself.
+            // Endless output: neither this `yes` nor the one below exits on its own.
             ("yes", "printed more than 0 MiB and was killed"),
         ] {
             assert_eq!(run(command, LONG, 10).await, Err(fault.to_owned()), "{command}");
@@ -101,7 +101,8 @@ mod tests {
         );
     }
 
-    /// Waits until no process has this in its command line: a killed one goes when its parent looks.
+    /// Waits until no process has `mark` in its command line. A killed process disappears only when its parent reaps
+    /// it.
     async fn none_is_left(mark: &str) {
         let is_there = || {
             let entries = std::fs::read_dir("/proc").unwrap().map_while(Result::ok);
@@ -121,13 +122,13 @@ mod tests {
         let mark = format!("84{}", std::process::id());
         for command in [
             format!("sleep {mark} & sleep {mark}; true"),
-            // The shell ends, and its child keeps the output open.
+            // The shell exits, but its child keeps standard output open.
             format!("sleep {mark} & echo 10.0.0.1"),
         ] {
             assert!(run(&command, Duration::from_millis(200), 10).await.is_err(), "{command}");
             none_is_left(&mark).await;
         }
-        // The asker is gone before the command is.
+        // The caller cancels while the command is still running.
         let command = format!("sleep {mark} & sleep {mark}; true");
         let given_up = run(&command, LONG, 10);
         assert!(timeout(Duration::from_millis(200), given_up).await.is_err());

@@ -1,4 +1,4 @@
-//! The contract between a provider and its asker: what is asked, what is answered, how often.
+//! Defines the interface between a provider and its caller: the poll method, its results, and the poll intervals.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,41 +8,41 @@ use std::{
 
 use async_trait::async_trait;
 
-/// A source of seed addresses, asked again and again for ever.
+/// A source of seed addresses that is polled repeatedly.
 #[async_trait]
 pub trait Discover: Send + Sync {
-    /// Polls the source once. The provider itself bounds the time that this takes.
+    /// Polls the source once. The provider applies its own timeout.
     ///
     /// # Errors
-    /// One line that names what failed and what would mend it; never a secret.
+    /// Returns a one-line message that says what failed and how to fix it. It never contains a secret.
     async fn discover(&self) -> Result<Seeds, DiscoverError>;
 
-    /// Intervals at which this source should be asked.
+    /// Returns the intervals at which this source should be polled.
     fn cadence(&self) -> Cadence;
 }
 
-/// The answer of a provider.
+/// The result of a successful poll.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seeds {
-    /// Distinct addresses, in the provider's order of preference. An empty list is no error.
+    /// Distinct addresses, in the provider's order of preference. An empty list is not an error.
     pub addrs: Vec<SocketAddr>,
-    /// Time for which the source itself says that the answer holds (the lowest TTL of the records used); `None` if the
-    /// source does not say.
+    /// How long the source says that the result stays valid (the lowest TTL of the records used); `None` if the source
+    /// does not say.
     pub valid_for: Option<Duration>,
-    /// Problems met beside the addresses found, one line each.
+    /// Non-fatal problems encountered during the poll, one line each.
     pub warnings: Vec<String>,
-    /// The instances that have these addresses, as far as the provider knows instances.
+    /// The cloud instance behind each address, if the provider has that information.
     pub instances: BTreeMap<SocketAddr, Instance>,
 }
 
-/// A machine of a cloud, as its provider tells of it.
+/// A cloud machine, as reported by its provider.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Instance {
-    /// The provider's own name for it, which no other machine ever has: `i-0123456789abcdef0`.
+    /// The provider's unique id for the machine, which is never reused: `i-0123456789abcdef0`.
     pub id: String,
-    /// Its state in the provider's words: `running`.
+    /// The machine's state as the provider names it: `running`.
     pub state: String,
-    /// The place within the region that it fails with: `eu-central-1a`.
+    /// The availability zone (failure domain) within the region: `eu-central-1a`.
     pub zone: Option<String>,
 }
 
@@ -54,14 +54,14 @@ impl Seeds {
     }
 }
 
-/// Kind of a failed poll, by what the asker can do about it.
+/// The category of a failed poll, which tells the caller how to react.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureKind {
-    /// The source gave no answer, or none that makes sense: ask again, ever more slowly.
+    /// The source did not respond, or its response was invalid. Retry with backoff.
     Unavailable,
-    /// The source has been asked too often: ask less, at once.
+    /// The source is rate limiting requests. Reduce the poll rate immediately.
     Throttled,
-    /// The source refused, or cannot be asked as things are configured: the failure lasts until an operator mends it.
+    /// The source rejected the request, or the configuration is unusable. The failure lasts until an operator fixes it.
     Rejected,
 }
 
@@ -71,20 +71,20 @@ pub enum FailureKind {
 pub struct DiscoverError {
     /// The provider's name, as in `provider=NAME`.
     pub provider: &'static str,
-    /// Kind of the failure, by what the asker can do about it.
+    /// The category of the failure, which tells the caller how to react.
     pub kind: FailureKind,
-    /// One line: what failed and what would mend it.
+    /// A one-line description of what failed and how to fix it.
     pub message: String,
 }
 
-/// Intervals at which a source should be asked.
+/// The intervals at which a source should be polled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cadence {
-    /// The shortest interval, kept even while the agent is alone.
+    /// The minimum interval, which applies even while the agent has found no peers.
     pub floor: Duration,
-    /// The interval once the agent has found the others.
+    /// The interval once the agent has found its peers.
     pub settled: Duration,
-    /// Set if all agents together use up one quota of calls (a cloud account's): the cluster as a whole should then
-    /// make about one call an interval, not one for each node.
+    /// True if all agents share one API quota, such as a cloud account's. The cluster as a whole should then make about
+    /// one call per interval, rather than one per node.
     pub rationed: bool,
 }

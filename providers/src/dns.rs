@@ -1,4 +1,4 @@
-//! `provider=dns`: SRV records, or A and AAAA records.
+//! Implements `provider=dns`, which discovers seeds from SRV records, or from A and AAAA records.
 
 mod answer;
 mod exchange;
@@ -29,33 +29,34 @@ use crate::{
     spec::error::SpecError,
 };
 
-/// The provider, as the registry lists it.
+/// This provider's entry in the registry.
 pub(crate) const REGISTRATION: Registration =
     Registration { schema: &SCHEMA, read: |keys| Ok(Arc::new(Records::read(keys)?)) };
 
-/// Time for the name of the resolver that a spec names.
+/// Timeout for resolving the host name of the name server given in the spec's `resolver` key.
 const RESOLVER_WITHIN: Duration = Duration::from_secs(3);
 
-/// Floor: twice the patience with a name server. Settled: the usual time to live of cluster resolvers, 30 s, so that each
-/// answer is asked for once. Any cache in between answers queries that come early.
+/// Poll intervals. The minimum is twice the time that a query waits before trying the next name server. The
+/// steady-state interval is 30 s, the usual TTL of cluster resolvers, so each answer is fetched once. Any intermediate
+/// cache serves queries that come sooner.
 const CADENCE: Cadence =
     Cadence { floor: Duration::from_secs(2), settled: Duration::from_secs(30), rationed: false };
 
 impl Source for Records {
-    /// Keeps the values alone: the system's configuration is read at each poll.
+    /// Creates the provider from the spec's values only. The system's resolver configuration is read on each poll.
     fn connect(&self, default_port: u16) -> Result<Box<dyn Discover>, SpecError> {
         Ok(Box::new(Provider { records: self.clone(), default_port }))
     }
 }
 
-/// The provider, ready to be asked.
+/// The DNS provider, ready to be polled.
 struct Provider {
     records: Records,
     default_port: u16,
 }
 
 impl Provider {
-    /// Reads `/etc/resolv.conf` anew, so that a change of it shows, and asks.
+    /// Performs the DNS lookup. Re-reads `/etc/resolv.conf` each time, so that changes take effect.
     async fn poll(&self) -> Result<Found, String> {
         let conf = match &self.records.resolver {
             Some(_) if self.records.reading != Reading::Search => None,
@@ -78,7 +79,7 @@ impl Provider {
         self.look_up_each(&servers, conf.as_ref()).await
     }
 
-    /// Looks up each of the names that the name may stand for, until one has records.
+    /// Looks up each candidate name from the search list until one has records.
     async fn look_up_each(&self, servers: &Servers, conf: Option<&ResolvConf>) -> Result<Found, String> {
         let Records { query, reading, .. } = &self.records;
         let names = conf
@@ -107,7 +108,7 @@ async fn look_up(query: &Query, servers: &Servers, default_port: u16) -> Result<
     }
 }
 
-/// Turns the outcome of a look-up into that of a poll.
+/// Converts the result of a DNS lookup into the result of a poll.
 fn seeds_of(found: Result<Found, String>) -> Result<Seeds, DiscoverError> {
     let found = found.map_err(|e| DiscoverError {
         provider: NAME,

@@ -1,4 +1,5 @@
-//! `provider=exec`: a command that prints addresses. It opens every cloud that has a command line.
+//! Implements `provider=exec`, which runs a command that prints addresses. This supports any cloud that has a
+//! command-line tool.
 
 use std::{num::NonZeroU16, sync::Arc, time::Duration};
 
@@ -19,25 +20,25 @@ use crate::{
 
 const NAME: &str = "exec";
 
-/// The provider, as the registry lists it.
+/// This provider's entry in the registry.
 pub(crate) const REGISTRATION: Registration = Registration {
     schema: &Schema { provider: NAME, keys: &["command", "port"], secrets: &[] },
     read: |keys| Ok(Arc::new(Program::read(keys)?)),
 };
 
-/// Time for the command. It leaves a poll enough for names that have to be looked up.
+/// Timeout for the command. It leaves enough of a poll for resolving the names that it prints.
 const TIME: Duration = Duration::from_secs(10);
 
-/// The command may ask a cloud, whose limit on calls all agents share; hence about one run a minute in the whole cluster, once
-/// its agents have met.
+/// Poll intervals. The command may call a cloud API whose rate limit all agents share, so it runs about once a minute
+/// across the whole cluster once the agents have found each other.
 const CADENCE: Cadence =
     Cadence { floor: Duration::from_secs(15), settled: Duration::from_secs(60), rationed: true };
 
-/// The values of a spec.
+/// The validated values of an `exec` spec.
 #[derive(Clone)]
 struct Program {
     command: String,
-    /// The port of all addresses, in place of theirs.
+    /// A port that overrides the port of every address.
     port: Option<NonZeroU16>,
 }
 
@@ -54,7 +55,7 @@ impl Source for Program {
     }
 }
 
-/// The provider, ready to be asked.
+/// The `exec` provider, ready to be polled.
 struct Provider {
     program: Program,
     names: Names,
@@ -73,7 +74,7 @@ impl Provider {
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
         let seeds = self.poll().await;
-        // A command line tells of its keys when they are refused.
+        // Command-line tools may print their credentials when those are rejected.
         let fail = |fault: String| DiscoverError {
             provider: NAME,
             kind: FailureKind::Unavailable,

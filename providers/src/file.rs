@@ -1,5 +1,5 @@
-//! `provider=file`: a file that lists addresses. It is opened anew at every poll, by its name, so that another may take its
-//! place at any moment.
+//! Implements `provider=file`, which reads addresses from a file. The path is reopened on every poll, so the file can
+//! be replaced at any time.
 
 use std::{
     num::NonZeroU16,
@@ -26,22 +26,22 @@ use crate::{
 
 const NAME: &str = "file";
 
-/// The provider, as the registry lists it.
+/// This provider's entry in the registry.
 pub(crate) const REGISTRATION: Registration = Registration {
     schema: &Schema { provider: NAME, keys: &["path", "port"], secrets: &[] },
     read: |keys| Ok(Arc::new(List::read(keys)?)),
 };
 
-/// Floor: a file is read in no time. Settled: whoever writes it wants to see the change; names in it are looked up as often, and
-/// every cache keeps them for longer.
+/// Poll intervals. Both are short, because reading a file is cheap and edits should take effect soon. Names in the file
+/// are resolved on each poll, but DNS caches keep them for longer than that.
 const CADENCE: Cadence =
     Cadence { floor: Duration::from_secs(1), settled: Duration::from_secs(10), rationed: false };
 
-/// The values of a spec.
+/// The validated values of a `file` spec.
 #[derive(Clone)]
 struct List {
     path: PathBuf,
-    /// The port of all addresses, in place of theirs.
+    /// A port that overrides the port of every address.
     port: Option<NonZeroU16>,
 }
 
@@ -67,11 +67,11 @@ impl Source for List {
     }
 }
 
-/// The provider, ready to be asked.
+/// The `file` provider, ready to be polled.
 struct Provider {
     list: List,
     names: Names,
-    /// Taken while the file is read. A disk that does not answer holds a thread, and should not get one more at every poll.
+    /// Held while the file is being read, so that a hung disk blocks one thread rather than one more on every poll.
     reading: Arc<Semaphore>,
 }
 
@@ -97,7 +97,7 @@ impl Provider {
     }
 }
 
-/// Reads the file. A pipe or a device would not give the same list at the next poll.
+/// Reads the file, which must be a regular file: a pipe or device would not return the same list on the next poll.
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let regular = std::fs::metadata(path).and_then(|metadata| text::require_regular(&metadata));
     regular.and_then(|()| text::read_bytes(path, listed::LIMIT)).map_err(|e| format!("cannot be read: {e}"))

@@ -1,4 +1,5 @@
-//! `provider=static`: a list of addresses. Names in it are looked up again at every poll, so that a host may move.
+//! Implements `provider=static`, a fixed list of addresses. Names are resolved again on every poll, so a host's IP
+//! address may change.
 
 use std::{net::SocketAddr, num::NonZeroU16, sync::Arc, time::Duration};
 
@@ -18,29 +19,29 @@ use crate::{
 
 const NAME: &str = "static";
 
-/// The one key; a spec without keys is its value.
+/// The provider's only key. A spec without any keys is treated as the value of this one.
 pub(crate) const ADDRS: &str = "addrs";
 
-/// The provider, as the registry lists it.
+/// This provider's entry in the registry.
 pub(crate) const REGISTRATION: Registration = Registration {
     schema: &Schema { provider: NAME, keys: &[ADDRS], secrets: &[] },
     read: |keys| Ok(Arc::new(List::read(keys)?)),
 };
 
-/// Most addresses in a list: far more than are needed to find one member.
+/// Maximum number of addresses in the list, far more than are needed to find one member.
 const MAX_ADDRS: usize = 256;
 
-/// Floor: the list is local, or the resolver is local and has its own cache, so asking once a second is cheap. Settled: a
-/// look-up every 30 s (the time to live that cluster resolvers give their names) finds a host that moved.
+/// Poll intervals. Polling once a second is cheap, because the list is local and the local resolver has a cache. In
+/// steady state, a lookup every 30 s (the usual TTL of cluster resolvers) finds a host whose address has changed.
 const CADENCE: Cadence =
     Cadence { floor: Duration::from_secs(1), settled: Duration::from_secs(30), rationed: false };
 
-/// The addresses of a spec, checked. Never empty.
+/// The validated addresses of a `static` spec. Never empty.
 #[derive(Clone)]
 struct List(Vec<Address>);
 
 impl List {
-    /// Reads `addrs`: addresses with commas or blanks between them.
+    /// Parses `addrs`, a list of addresses separated by commas or whitespace.
     fn read(mut keys: Keys) -> Result<Self, SpecError> {
         let text = keys.take_required(ADDRS, "addrs=10.0.0.1:7946,node-2.example.com")?;
         let mut addrs = Vec::new();
@@ -61,7 +62,7 @@ impl List {
     }
 }
 
-/// Makes a provider of addresses that need not be read.
+/// Creates a `static` source from addresses that are already parsed.
 pub(crate) fn of_addrs(addrs: &[SocketAddr]) -> Result<Arc<dyn Source>, SpecError> {
     let checked = |addr: &SocketAddr| {
         let bad = |remedy| SpecError::BadValue {
@@ -83,7 +84,7 @@ pub(crate) fn of_addrs(addrs: &[SocketAddr]) -> Result<Arc<dyn Source>, SpecErro
     }
 }
 
-/// The fault of an address that no other host can be reached at, with the remedy.
+/// Returns an error message, with the fix, if `addr` cannot identify a reachable host.
 fn fault_of(addr: &Address) -> Option<String> {
     let fault = match &addr.host {
         Host::Ip(ip) => checked::fault(ip.to_canonical())?,
@@ -103,7 +104,7 @@ impl Source for List {
     }
 }
 
-/// The provider, ready to be asked.
+/// The `static` provider, ready to be polled.
 struct Provider {
     list: List,
     names: Names,

@@ -1,5 +1,5 @@
-//! The bodies of the fuzz targets in `fuzz/`: the grammar of specs, and the answers of name servers and of EC2 as they are
-//! used here. Built for fuzzing and for tests alone; no part of the library.
+//! Implements the fuzz targets in `fuzz/`: spec parsing, and the handling of DNS and EC2 responses. Compiled only for
+//! fuzzing and tests; not part of the library's API.
 
 #[cfg(test)]
 #[path = "../../fuzz/replay.rs"]
@@ -15,10 +15,10 @@ use crate::{
     spec::{REDACTED, error::SpecError},
 };
 
-/// A function that is fed one input, and panics if it finds a fault.
+/// A fuzz target: a function that takes one input and panics if it finds a bug.
 pub type Target = fn(&[u8]);
 
-/// All targets, by the name of their corpus.
+/// All fuzz targets, each with the name of its corpus.
 pub const TARGETS: &[(&str, Target)] = &[
     ("spec", spec),
     #[cfg(feature = "dns")]
@@ -27,8 +27,8 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("ec2", ec2),
 ];
 
-/// Parses a spec. A spec that parses prints to one that parses to the same, unless it has a secret; an error is one line
-/// whose column lies in the text.
+/// Fuzzes spec parsing. Asserts that a valid spec survives printing and reparsing unless it contains a secret, and that
+/// an error has a message and a column within the input.
 pub fn spec(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     match Spec::parse(text) {
@@ -48,7 +48,7 @@ fn is_within(error: &SpecError, text: &str) -> bool {
     (1..=text.chars().count() + 1).contains(column)
 }
 
-/// Asserts that warnings and errors of a poll are lines, whatever an answer had in it.
+/// Asserts that each warning or error of a poll is a single line of bounded length, whatever the response contained.
 #[cfg_attr(not(any(feature = "dns", feature = "aws")), expect(dead_code, reason = "static asks nobody"))]
 fn assert_lines(answer: &Result<Seeds, DiscoverError>) {
     let is_line = |text: &str| !text.is_empty() && !text.contains(char::is_control) && text.len() < 16_384;
@@ -58,7 +58,7 @@ fn assert_lines(answer: &Result<Seeds, DiscoverError>) {
     }
 }
 
-/// Polls with answers of a name server: for a service if the first byte is odd, for a host otherwise.
+/// Fuzzes DNS response handling: an SRV lookup if the first byte is odd, and a host lookup otherwise.
 #[cfg(feature = "dns")]
 pub fn dns(data: &[u8]) {
     let (asked, answers) = match data {
@@ -69,7 +69,7 @@ pub fn dns(data: &[u8]) {
     assert_lines(&dns::fuzzing::ask(asked, answers));
 }
 
-/// Polls with answers of EC2, a page behind each zero byte; and parses the whole as the metadata of an ECS task.
+/// Fuzzes EC2 response handling, with pages separated by zero bytes. Also parses the whole input as ECS task metadata.
 #[cfg(feature = "aws")]
 pub fn ec2(data: &[u8]) {
     assert_lines(&aws::fuzzing::ask(data));

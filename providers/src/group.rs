@@ -1,25 +1,25 @@
-//! A command that is run by the shell, and all that it starts: they end together.
+//! Runs a shell command in its own process group, so that it can be killed together with its children.
 
 use std::{io, process::Stdio};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 
-/// A process that is killed when it is dropped, with all others of its group.
+/// A child process whose whole process group is killed on drop.
 pub(crate) struct Group(pub(crate) Child);
 
 impl Group {
-    /// Starts a command whose output is read; `complaints` is its standard error.
+    /// Starts a shell command with its standard output piped. `complaints` is its standard error.
     ///
     /// # Errors
-    /// The system's, for instance that there is no `sh`.
+    /// Fails if the process cannot be spawned, for example because there is no `sh`.
     pub(crate) fn start(command: &str, complaints: Stdio) -> io::Result<Self> {
         let command = Command::new("sh")
             .args(["-c", command])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(complaints)
-            // In a group of its own, so that its children can be found.
+            // A separate process group allows its children to be killed too.
             .process_group(0)
             .kill_on_drop(true)
             .spawn();
@@ -29,7 +29,7 @@ impl Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
-        // A process that has been waited for has no id any more: its group may be another's.
+        // A reaped process no longer has an id: its group id may have been reused.
         let id = self.0.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         if let Some(id) = id
             && let Err(error) = kill_process_group(id, Signal::KILL)

@@ -1,4 +1,4 @@
-//! Lists of addresses, some of which are names: the system's resolver looks them up.
+//! Resolves the host names in a list of addresses with the system resolver.
 
 use std::{
     collections::BTreeMap,
@@ -16,28 +16,28 @@ use crate::{
     discovery::Seeds,
 };
 
-/// Number of look-ups at a time. Each holds a thread of the runtime's pool for blocking calls, which has 512.
+/// Maximum number of concurrent lookups. Each occupies one of the 512 threads in the runtime's blocking pool.
 const LOOKUPS: usize = 64;
 
-/// Time in which names are answered as a rule.
+/// The time within which lookups normally complete.
 const USUAL: Duration = Duration::from_secs(3);
 
-/// Longest time. Where a name server or a firewall drops the questions for IPv6, the C library asks three times, five seconds each,
-/// and has the address of IPv4 all the same.
+/// Maximum time to wait for lookups. If a name server or firewall drops AAAA queries, the C library tries three times
+/// for five seconds each, and then still returns the IPv4 address.
 const LONGEST: Duration = Duration::from_secs(16);
 
-/// The look-ups of one provider.
+/// The host name resolver for one provider.
 #[derive(Debug)]
 pub(crate) struct Names {
     default_port: u16,
     usual: Duration,
     longest: Duration,
-    /// True if some took longer than usual last time: from then on all are waited for. At the first time they do not hold up those
-    /// that are there already.
+    /// True if some lookups were slow on the previous poll, in which case the next poll waits for all of them. On the
+    /// first such poll, slow lookups do not delay the addresses that are already resolved.
     are_slow: AtomicBool,
 }
 
-/// The addresses of a name, or what is wrong with it, and its place in the list.
+/// The result of one lookup: the name's index in the list, and its addresses or an error message.
 type Answer = (usize, Result<Vec<SocketAddr>, String>);
 
 impl Names {
@@ -45,10 +45,10 @@ impl Names {
         Self { default_port, usual: USUAL, longest: LONGEST, are_slow: AtomicBool::new(false) }
     }
 
-    /// Looks up all names of a list. One that cannot be looked up is a warning.
+    /// Resolves all names in a list. A name that cannot be resolved produces a warning.
     ///
     /// # Errors
-    /// The warnings, if nothing was found.
+    /// Fails with the joined warnings if no address was found.
     pub(crate) async fn look_up(&self, list: &[Address]) -> Result<Seeds, String> {
         let default_port = self.default_port;
         let lookups = stream::iter(list.iter().cloned().enumerate()).map(move |(place, addr)| async move {
@@ -68,7 +68,7 @@ impl Names {
         if seeds.addrs.is_empty() { Err(seeds.warnings.join("; ")) } else { Ok(seeds) }
     }
 
-    /// The answers that come in time.
+    /// Collects the lookup results that arrive in time.
     async fn gather(&self, lookups: impl Stream<Item = Answer>) -> Vec<Answer> {
         let (mut lookups, mut answers) = (pin!(lookups), vec![]);
         let all = async {
@@ -87,7 +87,7 @@ impl Names {
                     answers.push(answer);
                 }
             };
-            // Whatever has come by then is all that there is.
+            // On timeout, keep the results received so far.
             timeout(self.longest.saturating_sub(self.usual), more).await.ok();
         }
         answers
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
     use crate::address::HostName;
 
-    /// A name with a label that is too long, so that the look-up fails before a name server is asked.
+    /// Returns a name with an overlong label, so that its lookup fails before any DNS query is sent.
     fn unknown() -> Address {
         Address { host: Host::Name(HostName::unchecked("a".repeat(64))), port: None }
     }
@@ -127,7 +127,8 @@ mod tests {
         assert_eq!(error.lines().count(), 1, "{error}");
     }
 
-    /// The places of the answers that are there in time, of names that take so many milliseconds each.
+    /// Simulates lookups that take the given numbers of milliseconds, and returns the indexes of those that finish in
+    /// time.
     async fn gathered(names: &Names, took: &[u64]) -> Vec<usize> {
         let lookups = stream::iter(took.iter().enumerate()).map(async |(place, took)| {
             timeout(Duration::from_millis(*took), std::future::pending::<()>()).await.ok();

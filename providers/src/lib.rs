@@ -1,5 +1,5 @@
-//! Providers of seed addresses, and the specs that say which one to ask. A provider returns addresses and how long they
-//! hold, nothing else: it knows no node, no cluster and no quorum.
+//! Discovers seed addresses through providers, and parses the specs that select and configure a provider. A provider
+//! returns only addresses and how long they stay valid; it knows nothing about nodes, clusters or quorums.
 //!
 //! The crate also has the input handling that it shares with the agent: [`text`] and [`expand_path`].
 

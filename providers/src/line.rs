@@ -1,16 +1,16 @@
-//! Text of other programs, made fit for one line of a terminal or a log.
+//! Sanitises text from other programs so that it fits on one line of a terminal or log.
 
-/// Replaces blanks and control characters by single spaces.
+/// Replaces each run of whitespace and control characters with a single space.
 pub(crate) fn one_line(text: &str) -> String {
     let words = text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty());
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// Most characters that [`short`] leaves.
+/// Maximum number of characters that [`short`] keeps.
 #[cfg(any(feature = "aws", feature = "exec", feature = "file"))]
 const SHORT: usize = 64;
 
-/// The beginning of a text, in one line: an id, or a word that is no address.
+/// Collapses `text` to one line and truncates it. Used for ids and invalid addresses in messages.
 #[cfg(any(feature = "aws", feature = "exec", feature = "file"))]
 pub(crate) fn short(text: &str) -> String {
     one_line(text).chars().take(SHORT).collect()

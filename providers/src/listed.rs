@@ -1,4 +1,4 @@
-//! Documents that list addresses, as people, programs and Prometheus write them.
+//! Parses documents that list addresses, whether written by hand, by other programs, or in Prometheus format.
 
 use std::{collections::BTreeSet, num::NonZeroU16};
 
@@ -20,7 +20,7 @@ pub(crate) const LIMIT: usize = 4 << 20;
 /// labels for each address.
 const MAX_JSON_VALUES: usize = 8 * MAX_ADDRS;
 
-/// Number of invalid words that are reported individually.
+/// Number of invalid entries that are reported individually.
 const MAX_REPORTED: usize = 8;
 
 /// Parses a document without resolving names, and returns its problems.
@@ -29,10 +29,10 @@ pub(crate) fn problems(document: &[u8]) -> Vec<String> {
     Listed::read(document).map_or_else(|problem| vec![problem], |listed| listed.warnings)
 }
 
-/// Reads a document, and looks up the names in it. `port` is the port of all addresses, in place of theirs.
+/// Parses a document and resolves the names in it. If `port` is set, it overrides the port of every address.
 ///
 /// # Errors
-/// Completes "the document ".
+/// Returns a message that completes "the document ".
 pub(crate) async fn seeds(document: &[u8], port: Option<NonZeroU16>, names: &Names) -> Result<Seeds, String> {
     let Listed { mut addrs, mut warnings, .. } = Listed::read(document)?;
     if addrs.is_empty() {
@@ -47,16 +47,16 @@ pub(crate) async fn seeds(document: &[u8], port: Option<NonZeroU16>, names: &Nam
     Ok(Seeds { warnings, ..seeds })
 }
 
-/// The addresses of a document.
+/// The addresses parsed from a document.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Listed {
-    /// Those that can be read, in their order.
+    /// The valid addresses, in document order.
     addrs: Vec<Address>,
-    /// Words that are no addresses, one line each.
+    /// One-line warnings about entries that are not valid addresses.
     warnings: Vec<String>,
-    /// The words of `addrs`, to skip duplicates.
+    /// The text of each entry in `addrs`, used to skip duplicates.
     seen: BTreeSet<String>,
-    /// Number of words that are not addresses.
+    /// Number of entries that are not valid addresses.
     invalid: usize,
     /// True if there are more than [`MAX_ADDRS`] addresses.
     is_truncated: bool,
@@ -128,7 +128,7 @@ impl Listed {
         }
     }
 
-    /// Takes the addresses of a list, and tells how many words it has.
+    /// Adds the addresses from a JSON list, and returns the number of entries, valid or not.
     fn take_json(&mut self, list: &Value) -> Result<usize, String> {
         let fault = "is JSON, and no list of addresses: write [\"10.0.0.1:7946\"], or Prometheus' [{\"targets\": […]}]";
         let mut words = 0;
@@ -187,7 +187,7 @@ fn parse_json(text: &str) -> Result<Value, String> {
     serde_json::from_str(text).map_err(|e| format!("is not valid JSON: {e}"))
 }
 
-/// Tests whether a document is JSON. `[` begins an IPv6 address, too.
+/// Returns true if a document looks like JSON. A leading `[` is not enough, because it may begin an IPv6 address.
 fn is_json(text: &str) -> bool {
     let text = text.trim_start();
     let next = text.strip_prefix('[').map(str::trim_start);

@@ -1,9 +1,9 @@
-//! Credentials that a service or a proxy quotes in its answer: headers of our request come back in an error, and errors
-//! are shown in the API and in logs. Known credentials are masked whatever stands around them.
+//! Redacts credentials from error messages. A service or proxy may echo request headers in an error, and errors appear
+//! in the API and in logs. Known credential formats are redacted regardless of the surrounding text.
 
 use crate::spec::REDACTED;
 
-/// Names of credentials, in any case: headers, parameters of a query, members of JSON.
+/// Names under which credentials appear as headers, query parameters or JSON fields. Matching ignores case.
 const NAMES: [&str; 8] = [
     "x-amz-security-token",
     "securitytoken",
@@ -15,19 +15,20 @@ const NAMES: [&str; 8] = [
     "signature",
 ];
 
-/// Beginnings of an access key's id: of a user's key, and of a temporary one.
+/// Prefixes of AWS access key ids, for long-term and temporary keys.
 const KEY_ID_PREFIXES: [&str; 2] = ["AKIA", "ASIA"];
 
-/// Length of an access key's id.
+/// Length of an AWS access key id.
 const KEY_ID_LENGTH: usize = 20;
 
-/// Replaces the credentials in a text by [`REDACTED`].
+/// Replaces the credentials in `text` with [`REDACTED`].
 pub(crate) fn mask(text: &str) -> String {
     let mut masked = String::with_capacity(text.len());
     let mut rest = text;
     let mut before = ' ';
     while let Some(next) = rest.chars().next() {
-        // A name begins a word: `IncompleteSignature: …` is an error, and its explanation is no signature.
+        // Match names only at the start of a word: in `IncompleteSignature: …`, what follows is an explanation, not a
+        // signature.
         let begins = !before.is_ascii_alphanumeric();
         before = next;
         if starts_with_key_id(rest) {
@@ -54,7 +55,7 @@ fn starts_with_key_id(text: &str) -> bool {
 
 /// A named credential at the beginning of a text.
 struct Named<'a> {
-    /// The name with everything up to the value.
+    /// The credential's name, and the separators up to its value.
     name: &'a str,
     /// The credential. Never empty.
     value: &'a str,
@@ -66,7 +67,7 @@ fn named(text: &str) -> Option<Named<'_>> {
     let (_, rest) = text.split_at(NAMES.iter().find(is_first)?.len());
     let value = rest.trim_start_matches(['"', '\'', ' ', ':', '=', '>']);
     let assignment = &rest[..rest.len() - value.len()];
-    // A sentence may speak of a signature.
+    // Require a separator, because ordinary prose may also contain a word such as "signature".
     assignment.contains(['=', ':', '>']).then_some(())?;
     let ends =
         |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | ',' | ';' | '&' | '<' | ')' | ']' | '}');

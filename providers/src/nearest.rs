@@ -1,20 +1,20 @@
-//! The known word that a mistyped one most likely stands for.
+//! Suggests the known word that a mistyped word most likely means.
 
-/// Jaro similarity above which a known word is offered, from 0 (no letter in common) to 1 (equal).
+/// Jaro similarity above which a known word is suggested, on a scale from 0 (no letter in common) to 1 (equal).
 ///
-/// One wrong letter in a word of n letters leaves a similarity of 1 - 2 / 3n; one that is missing, added or transposed
-/// leaves more, if n is at least 4. The shortest known words have three letters (`aws`, `dns`, `tag`), so 7/9 = 0.778 is
-/// the lowest similarity that one slip should leave.
+/// One wrong letter in a word of n letters gives a similarity of 1 - 2 / 3n; a missing, added or transposed letter
+/// gives more, if n is at least 4. The shortest known words have three letters (`aws`, `dns`, `tag`), so 7/9 = 0.778 is
+/// the lowest similarity that one typo should give.
 ///
-/// Measured on the 72 words of the 9 lists that both crates offer from (flags, spec keys, providers, paths, query keys
-/// and values): every single slip in a word of four letters or more is recognised, and 143 of 162 in words of three, in
-/// which Jaro recognises no letter that has moved. A word of another list gets an offer in 26 of 576 cases; with clap's
-/// bound of 0.7 in 43. Jaro-Winkler above 0.8, which favours equal beginnings, offers in 26 cases too, but misses 56 of
-/// the 162.
+/// Measured on the 72 words in the 9 lists from which both crates make suggestions (flags, spec keys, providers, paths,
+/// query keys and values): every single typo is recognised in words of four or more letters, and 143 of 162 in
+/// three-letter words, where Jaro does not recognise a moved letter. A word from another list triggers a suggestion in
+/// 26 of 576 cases, or 43 with clap's threshold of 0.7. Jaro-Winkler above 0.8, which favours common prefixes, also
+/// gives 26, but misses 56 of the 162.
 const MIN_SIMILARITY: f64 = 0.77;
 
-/// The word of `known` that is nearest to `word`, or `None` if none is near enough to be meant. Case, leading hyphens,
-/// and `_` in place of `-` do not count.
+/// Returns the entry of `known` that is most similar to `word`, or `None` if none is similar enough. Ignores case,
+/// leading hyphens, and the difference between `_` and `-`.
 ///
 /// ```
 /// assert_eq!(chronik_providers::nearest("Bootstrap_expct", ["bind", "bootstrap-expect"]), Some("bootstrap-expect"));

@@ -1,4 +1,4 @@
-//! Paths in settings, which no shell has expanded.
+//! Expands paths in settings that have not passed through a shell.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,5 @@
-//! The contract between a provider and the registry: the keys that the provider takes, and a source made of their values.
+//! Defines how a provider plugs into the registry: the keys that it accepts, and the source that it builds from their
+//! values.
 
 use std::sync::Arc;
 
@@ -10,22 +11,22 @@ use crate::{
     },
 };
 
-/// A provider, as the registry lists it.
+/// A provider's entry in the registry.
 pub(crate) struct Registration {
-    /// The keys that the provider takes.
+    /// The keys that the provider accepts.
     pub(crate) schema: &'static Schema,
-    /// Checks the values of a spec. Opens no file and does not use the network.
+    /// Validates the values of a spec. Opens no file and does not use the network.
     pub(crate) read: fn(Keys) -> Result<Arc<dyn Source>, SpecError>,
 }
 
-/// The checked values of one spec.
+/// The validated values of one spec, from which a provider can be created.
 pub(crate) trait Source: Send + Sync {
-    /// Makes the provider ready to be asked. Reads secrets, and touches no network.
+    /// Creates a provider that is ready to be polled. Reads secrets, but does not use the network.
     ///
-    /// `default_port` is the port of seeds that come without one.
+    /// `default_port` is used for seeds that have no port.
     ///
     /// # Errors
-    /// [`SpecError::Secret`].
+    /// Returns [`SpecError::Secret`] if a secret cannot be read.
     fn connect(&self, default_port: u16) -> Result<Box<dyn Discover>, SpecError>;
 
     /// Implements [`Spec::check_files`](crate::Spec::check_files).

@@ -1,4 +1,4 @@
-//! All providers, and the spec that picks one of them: the value of `--retry-join`.
+//! Lists all providers, and parses the spec (the value of `--retry-join`) that selects one of them.
 
 use std::{fmt, net::SocketAddr, sync::Arc};
 
@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// The providers of this build.
+/// The providers compiled into this build.
 const BUILT: &[Registration] = &[
     #[cfg(feature = "aws")]
     aws::REGISTRATION,
@@ -40,18 +40,18 @@ const BUILT: &[Registration] = &[
 /// The names of all providers, whether or not this build has them.
 const NAMES: [&str; 5] = ["aws", "dns", "exec", "file", "static"];
 
-/// The providers that a build may lack; each is called like the cargo feature that brings it.
+/// The optional providers. Each has the same name as the cargo feature that enables it.
 const OPTIONAL: [&str; 4] = ["aws", "dns", "exec", "file"];
 
-/// A provider and the values that it is asked with, parsed and checked.
+/// A parsed and validated provider spec: the provider and its settings.
 ///
-/// Whatever shows to be a mistake without asking anybody is refused when a spec is parsed. `Display` prints the canonical
-/// form: `provider` first, the other keys sorted, and `<redacted>` in place of secrets. A spec without secrets parses back
-/// from it to an equal spec.
+/// Parsing rejects every mistake that can be detected offline. `Display` prints the canonical form: `provider` first,
+/// the other keys sorted, and `<redacted>` in place of secrets. For a spec without secrets, that form parses back to an
+/// equal spec.
 #[derive(Clone)]
 pub struct Spec {
     schema: &'static Schema,
-    /// The pairs but for `provider`, sorted by key; they decide which specs are equal, and hold the secrets.
+    /// All key-value pairs except `provider`, sorted by key. They determine equality, and may contain secrets.
     pairs: Vec<Pair>,
     source: Arc<dyn Source>,
 }
@@ -61,10 +61,10 @@ impl std::panic::UnwindSafe for Spec {}
 impl std::panic::RefUnwindSafe for Spec {}
 
 impl Spec {
-    /// Parses a spec: `provider=NAME KEY=VALUE…`, or addresses alone (no `=` anywhere in it).
+    /// Parses a spec: either `provider=NAME KEY=VALUE…`, or a plain list of addresses if the text contains no `=`.
     ///
     /// # Errors
-    /// Every mistake that shows without asking anybody.
+    /// Fails on any mistake that can be detected offline.
     pub fn parse(text: &str) -> Result<Self, SpecError> {
         if text.trim().is_empty() {
             return Err(SpecError::Empty);
@@ -81,10 +81,10 @@ impl Spec {
         Self::read(registration.ok_or_else(|| unavailable(provider))?, pairs)
     }
 
-    /// `provider=static` with these addresses.
+    /// Creates a `provider=static` spec with these addresses.
     ///
     /// # Errors
-    /// Port 0, or more addresses than that provider takes.
+    /// Fails if an address cannot be a seed (for example, it has port 0), or if there are too many addresses.
     pub fn of_addrs(addrs: &[SocketAddr]) -> Result<Self, SpecError> {
         let source = fixed::of_addrs(addrs)?;
         let value = addrs.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
@@ -99,7 +99,7 @@ impl Spec {
         Ok(Self { schema, pairs, source })
     }
 
-    /// The provider's name, as in `provider=NAME`.
+    /// Returns the provider's name, as in `provider=NAME`.
     #[must_use]
     pub fn provider(&self) -> &'static str {
         self.schema.provider
@@ -114,21 +114,22 @@ impl Spec {
         self.source.check_files()
     }
 
-    /// Makes the provider ready to be asked. Reads the secrets that the spec points to, and touches no network.
+    /// Creates a provider that is ready to be polled. Reads the secrets that the spec refers to, but does not use the
+    /// network.
     ///
-    /// `default_port` is the port of seeds that come without one.
+    /// `default_port` is used for seeds that have no port.
     ///
     /// # Errors
-    /// A secret that cannot be read.
+    /// Fails if a secret cannot be read.
     pub fn connect(&self, default_port: u16) -> Result<Box<dyn Discover>, SpecError> {
         self.connect_within(Reach::All, default_port)
     }
 
-    /// Makes it ready to be asked by somebody who can send to some addresses only. All answers have gone through one check, whichever the
-    /// provider: they come in time, and each address can be a seed.
+    /// Creates a provider for a caller that can reach only the address families in `reach`. Whichever provider it is,
+    /// polls have a timeout and return only addresses that can be seeds.
     ///
     /// # Errors
-    /// A secret that cannot be read.
+    /// Fails if a secret cannot be read.
     pub fn connect_within(&self, reach: Reach, default_port: u16) -> Result<Box<dyn Discover>, SpecError> {
         let provider = self.source.connect(default_port)?;
         Ok(Box::new(Checked { name: self.provider(), provider, reach, longest: LONGEST_POLL }))
@@ -163,7 +164,7 @@ impl std::str::FromStr for Spec {
     }
 }
 
-/// Makes the error for a provider that this build does not have.
+/// Builds the error for a provider that is unknown or not in this build.
 fn unavailable(provider: String) -> SpecError {
     match OPTIONAL.into_iter().find(|optional| *optional == provider) {
         Some(provider) => SpecError::NotBuilt { provider, feature: provider },

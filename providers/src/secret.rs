@@ -1,15 +1,15 @@
-//! Values that must not be seen, and the places that they come from.
+//! Reads secrets from a spec, an environment variable or a file, and keeps them out of all output.
 
 use std::{fmt, path::PathBuf};
 
 use crate::spec::{REDACTED, error::SpecError, keys::Keys};
 
-/// A value that no log, error or printed spec shows.
+/// A secret value that never appears in logs, errors or printed specs.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Secret(String);
 
 impl Secret {
-    /// The value itself, to be sent to the service that it is for and nowhere else.
+    /// Returns the secret value. It must be sent only to the service that it is for.
     pub(crate) fn expose(&self) -> &str {
         &self.0
     }
@@ -21,19 +21,20 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The place of a secret: the spec itself, or a place that the spec points to.
+/// The source of a secret: the spec itself, or a variable or file that the spec refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum SecretSource {
-    /// The spec.
+    /// A secret given directly in the spec.
     Given(Secret),
-    /// An environment variable of this name.
+    /// The name of an environment variable that holds the secret.
     Env(String),
-    /// A file; blanks around the secret do not belong to it. Read anew each time, since files are rotated.
+    /// A file that holds the secret, ignoring surrounding whitespace. It is re-read on each use, because secret files
+    /// are rotated.
     File(PathBuf),
 }
 
 impl SecretSource {
-    /// Takes the value of a secret key, if it is given.
+    /// Removes and parses the value of a secret key, if the spec has one.
     pub(crate) fn take(keys: &mut Keys, key: &'static str) -> Result<Option<Self>, SpecError> {
         keys.take_optional(key).map(|value| Self::parse(key, &value)).transpose()
     }
@@ -59,7 +60,7 @@ impl SecretSource {
         }
     }
 
-    /// Reads the secret from its place; `key` is for the error.
+    /// Reads the secret from its source. `key` is used in error messages.
     pub(crate) fn read(&self, key: &str) -> Result<Secret, SpecError> {
         let fault = |problem| SpecError::Secret { key: key.to_owned(), problem };
         let found = match self {
@@ -83,7 +84,7 @@ impl SecretSource {
 
 #[expect(clippy::disallowed_methods, reason = "`env:NAME` in a spec asks for exactly this variable")]
 fn read_env(name: &str) -> Result<String, String> {
-    // The error's own text would show the value if that is no Unicode.
+    // The error's own message would reveal the value if it is not valid Unicode.
     std::env::var(name).map_err(|e| match e {
         std::env::VarError::NotPresent => {
             format!("the environment variable {name} is not set: set it, or use file:PATH")

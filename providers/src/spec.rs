@@ -1,4 +1,4 @@
-//! A spec as text: grammar, keys and values, and what is wrong with them. Nothing in here knows a provider.
+//! Handles the text form of a spec: its grammar, keys, values and errors. This module is independent of any provider.
 
 pub(crate) mod error;
 pub(crate) mod keys;
@@ -8,11 +8,11 @@ use std::fmt;
 
 use self::{keys::Schema, pairs::Pair};
 
-/// The text that stands in place of a secret wherever one would be printed.
+/// The placeholder that is printed instead of a secret.
 pub(crate) const REDACTED: &str = "<redacted>";
 
-/// Prints a spec: `provider` first, then the pairs in the order given, secrets masked. A pointer to a secret (`env:`,
-/// `file:`) is not secret itself.
+/// Prints a spec: `provider` first, then the pairs in the order given, with secrets redacted. References to secrets
+/// (`env:`, `file:`) are printed as they are.
 pub(crate) fn print(f: &mut impl fmt::Write, schema: &Schema, pairs: &[Pair]) -> fmt::Result {
     pairs::print(f, "provider", schema.provider)?;
     for Pair { key, value } in pairs {

@@ -83,7 +83,7 @@ pub fn open(path: &Path) -> io::Result<File> {
     File::open(path)
 }
 
-/// Opening a named pipe blocks until it has a writer, so this waits in another thread.
+/// Opens a named pipe with a timeout. The open call blocks until the pipe has a writer, so it runs in another thread.
 fn open_pipe(path: &Path) -> io::Result<File> {
     let (sender, opened) = mpsc::sync_channel(1);
     let pipe = path.to_owned();

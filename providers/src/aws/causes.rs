@@ -1,8 +1,8 @@
-//! The text of an error with its causes, which the SDK keeps apart.
+//! Formats an SDK error together with its chain of causes, which the SDK's own message omits.
 
 use std::error::Error;
 
-/// Joins the texts of an error and of its causes, except those that an outer text has in it already.
+/// Joins the messages of an error and its causes, skipping any that the preceding message already contains.
 pub(crate) fn chain(error: &(dyn Error + 'static)) -> String {
     let mut parts: Vec<String> = Vec::new();
     for error in causes(error) {

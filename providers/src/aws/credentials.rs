@@ -1,5 +1,5 @@
-//! Credentials, place by place, in the order of every AWS tool. Each place has its own time, and a failure names it: EC2 is
-//! not at fault when STS is silent.
+//! Resolves AWS credentials by trying each source in the standard AWS order. Each source has its own timeout and is
+//! named in errors, so that an unresponsive STS is not reported as an EC2 failure.
 
 use std::time::Duration;
 
@@ -22,13 +22,13 @@ use super::{
 };
 use crate::{discovery::FailureKind, spec::error::SpecError};
 
-/// Time for one place. It leaves a poll of 15 s enough for EC2.
+/// Timeout for one credential source. It leaves enough of a 15 s poll for the EC2 calls.
 const PLACE_TIME: Duration = Duration::from_secs(8);
 
-/// Words of the SDK before a reason for having no credentials. They add nothing.
+/// Prefix that the SDK puts before the reason why a source has no credentials. It is stripped because it adds nothing.
 const NOT_ENABLED: &str = "the credential provider was not enabled: ";
 
-/// Codes of STS and of the container services that a setting is to blame for.
+/// Error codes from STS and the container credential services that indicate a configuration mistake.
 const REFUSALS: [&str; 6] = [
     "AccessDenied",
     "InvalidIdentityToken",
@@ -38,30 +38,30 @@ const REFUSALS: [&str; 6] = [
     "ValidationError",
 ];
 
-/// The word of a place: credentials, or why it has none.
+/// The result from one credential source: the credentials, or the reason why it has none.
 type Said = Result<Credentials, String>;
 
-/// The places, and what it takes to ask them.
+/// The context needed to query the credential sources.
 pub(crate) struct Places<'a> {
-    /// Environment and profile.
+    /// The settings from the environment and the AWS profile.
     pub(crate) settings: &'a Settings,
     /// The region, for STS.
     pub(crate) region: Region,
-    /// Certificates that are trusted.
+    /// The trusted CA certificates.
     pub(crate) trust: &'a Trust,
-    /// Instance metadata.
+    /// The instance metadata client.
     pub(crate) metadata: imds::Client,
-    /// The service that is asked with them.
+    /// The AWS service that the credentials are for.
     pub(crate) service: Service,
 }
 
-/// Finds credentials where the spec says.
+/// Resolves credentials from the source that the spec selects.
 pub(crate) async fn find(given: &spec::Credentials, places: &Places<'_>) -> Result<Credentials, Failure> {
     match given {
         spec::Credentials::Keys(keys) => {
             read(keys).map_err(|e| Failure::new(FailureKind::Rejected, &e.to_string()))
         }
-        // A default chain with a profile's name would prefer keys in the environment.
+        // The default chain would prefer keys in the environment, even when given a profile name.
         spec::Credentials::Profile(name) => match places.profile().await? {
             Ok(credentials) => Ok(credentials),
             Err(reason) => Err(no_profile(name, &reason)),
@@ -70,7 +70,7 @@ pub(crate) async fn find(given: &spec::Credentials, places: &Places<'_>) -> Resu
     }
 }
 
-/// Reads the secrets of an access key from their places.
+/// Reads the parts of an access key from the spec, environment variables or files.
 pub(crate) fn read(keys: &AccessKeys) -> Result<Credentials, SpecError> {
     let id = keys.id.read("access_key_id")?;
     let secret = keys.secret.read("secret_access_key")?;
@@ -86,7 +86,7 @@ fn no_profile(name: &str, reason: &str) -> Failure {
 }
 
 impl Places<'_> {
-    /// Asks one place after the other.
+    /// Tries each source in the standard order, and returns the first credentials found.
     async fn first(&self) -> Result<Credentials, Failure> {
         let half = match environment() {
             Ok(credentials) => return Ok(credentials),
@@ -113,7 +113,8 @@ impl Places<'_> {
         Err(self.nothing(half, profile, &metadata))
     }
 
-    /// The failure when no place has credentials: it names the place that somebody meant to use, or else the last resort.
+    /// Builds the error for when no source has credentials. It blames the source that the user apparently meant to use,
+    /// or else instance metadata, which is tried last.
     fn nothing(&self, half: Option<String>, profile: String, metadata: &str) -> Failure {
         if let Some(half) = half {
             return Failure::new(
@@ -133,7 +134,8 @@ impl Places<'_> {
         Failure::new(FailureKind::Rejected, &format!("{sentence} ({reason})"))
     }
 
-    /// The profile: the SDK reads it, but for a command, which it would leave running.
+    /// Loads credentials from the AWS profile. The SDK does this, except for `credential_process`, whose command the
+    /// SDK would leave running.
     async fn profile(&self) -> Result<Said, Failure> {
         let name = self.settings.profile.as_str();
         if let Err(broken) = &self.settings.profiles {
@@ -170,7 +172,7 @@ impl Places<'_> {
         }
     }
 
-    /// Has STS exchange credentials for those of one role after the other.
+    /// Assumes each role in turn through STS, starting from `credentials`.
     async fn assume(&self, mut credentials: Credentials, roles: &[Role]) -> Result<Credentials, Failure> {
         for role in roles {
             let loader =
@@ -190,7 +192,7 @@ impl Places<'_> {
         Ok(credentials)
     }
 
-    /// A role that a token file stands for, as EKS gives it to a service account.
+    /// Loads credentials for a role through a web identity token file, such as EKS gives to a service account.
     async fn web_identity(&self) -> Result<Option<Credentials>, Failure> {
         let Some(path) = variable("AWS_WEB_IDENTITY_TOKEN_FILE") else { return Ok(None) };
         if variable("AWS_ROLE_ARN").is_none() {
@@ -204,7 +206,7 @@ impl Places<'_> {
         ask(&place, &provider).await.map(Result::ok)
     }
 
-    /// The credentials of an ECS task, or of an EKS pod.
+    /// Loads the credentials of an ECS task or an EKS pod.
     async fn container(&self) -> Result<Option<Credentials>, Failure> {
         let relative = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI");
         let url = match (relative, variable("AWS_CONTAINER_CREDENTIALS_FULL_URI")) {
@@ -227,7 +229,7 @@ impl Places<'_> {
     }
 }
 
-/// The access key in the environment; if there is none, the missing half of one.
+/// Reads the access key from the environment. If it is only partly set, the error names the missing variable.
 fn environment() -> Result<Credentials, Option<String>> {
     let id = variable("AWS_ACCESS_KEY_ID");
     let secret = variable("AWS_SECRET_ACCESS_KEY").or_else(|| variable("SECRET_ACCESS_KEY"));
@@ -246,7 +248,7 @@ fn environment() -> Result<Credentials, Option<String>> {
     }
 }
 
-/// Asks one place; fails if it should have credentials and gives none.
+/// Queries one credential source. Fails if the source is configured but does not supply credentials.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the SDK may add kinds of failure")]
 async fn ask(place: &str, provider: &impl ProvideCredentials) -> Result<Said, Failure> {
     use FailureKind::{Rejected, Unavailable};
@@ -272,7 +274,7 @@ async fn ask(place: &str, provider: &impl ProvideCredentials) -> Result<Said, Fa
     }
 }
 
-/// Completes the reason of instance metadata by what is usually behind it.
+/// Adds a hint about the usual cause, the hop limit, to a timeout error from instance metadata.
 pub(crate) fn metadata_reason(reason: &str) -> String {
     if reason.contains("timeout") || reason.contains("timed out") {
         return format!("{reason}; in a container the hop limit of instance metadata has to be 2");
@@ -280,7 +282,7 @@ pub(crate) fn metadata_reason(reason: &str) -> String {
     reason.to_owned()
 }
 
-/// Tests whether the file that a variable names can be read.
+/// Checks that the file named by an environment variable is readable.
 fn check_file(variable: &str, path: &str) -> Result<(), Failure> {
     let unreadable =
         |e| Failure::new(FailureKind::Rejected, &format!("{variable}={path} cannot be read: {e}"));

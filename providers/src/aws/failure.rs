@@ -1,4 +1,4 @@
-//! Errors of the SDK, which span lines and dump requests, turned into one sentence each.
+//! Converts SDK errors, which span several lines and dump whole requests, into one-line messages.
 
 use std::{
     borrow::Cow,
@@ -15,50 +15,52 @@ use aws_sdk_ec2::{
 use super::{causes::chain, proxy, spec::Service};
 use crate::{discovery::FailureKind, line::one_line, masking::mask};
 
-/// Longest message, in characters: a denial has an encoded message of a thousand characters in it that only AWS can read.
+/// Maximum message length, in characters. An access denial includes about a thousand characters of encoded text that
+/// only AWS can decode.
 const MAX_CHARS: usize = 400;
 
-/// Difference to AWS's clock above which a signature may be refused: AWS allows 5 min, and the answer was under way.
+/// Clock skew above which AWS may reject a signature. AWS allows 5 min; the margin covers the response's time in
+/// transit.
 const MAX_SKEW: Duration = Duration::from_secs(240);
 
-/// Words of the TLS library about a certificate that it does not trust.
+/// The text with which the TLS library reports an untrusted certificate.
 const BAD_CERTIFICATE: &str = "invalid peer certificate";
 
-/// The way to a service, for errors on it.
+/// Details of the connection to an AWS service, used in error messages.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Way {
     /// URL of the service.
     pub(crate) url: String,
-    /// Place where a certificate of one's own belongs.
+    /// Location of the CA bundle, to which a custom certificate would be added.
     pub(crate) bundle: String,
-    /// The service.
+    /// The AWS service being called.
     pub(crate) service: Service,
 }
 
-/// A failed poll. The message begins with the one at fault, or with what is wrong.
+/// A failed poll. The message begins with the failing component or with the problem.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    /// Kind of the failure, by what the asker can do about it.
+    /// The category of the failure, which tells the caller how to react.
     pub(crate) kind: FailureKind,
-    /// One line.
+    /// A one-line description.
     pub(crate) message: String,
-    /// The fate of the client.
+    /// Whether the client can be reused.
     pub(crate) session: Session,
 }
 
-/// The fate of the client, which holds region and credentials, after a failed poll.
+/// What to do with the AWS client, which holds the region and credentials, after a failed poll.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Session {
-    /// The client serves the next poll, too.
+    /// Reuse the client for the next poll.
     Keep,
-    /// The next poll makes a new client: region or credentials have to be found anew.
+    /// Create a new client on the next poll, resolving the region and credentials again.
     Renew,
 }
 
 impl Failure {
-    /// A failure that leaves the client in place.
+    /// Creates a failure after which the client is reused.
     pub(crate) fn new(kind: FailureKind, message: &str) -> Self {
-        // Masked before it is cut, since the first part of a credential would not be recognised as one.
+        // Mask before truncating, because a truncated credential would not be recognised.
         let mut message = mask(&one_line(message));
         if let Some((end, _)) = message.char_indices().nth(MAX_CHARS) {
             message.truncate(end);
@@ -71,7 +73,7 @@ impl Failure {
         Self { session, ..self }
     }
 
-    /// Describes a failed call.
+    /// Creates a failure from the SDK error of an API call.
     pub(crate) fn of_call<E: ProvideErrorMetadata + Error + 'static>(error: &SdkError<E>, way: &Way) -> Self {
         use FailureKind::{Rejected, Unavailable};
         let (text, name) = (chain(error), way.service.name());
@@ -122,12 +124,12 @@ impl Failure {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Skew {
     by: Duration,
-    /// This host's clock is behind.
+    /// True if this host's clock is behind AWS's.
     is_behind: bool,
 }
 
 impl Skew {
-    /// Reads the time at which an answer was made.
+    /// Computes the clock skew from the `Date` header of a response.
     fn of(date: &str) -> Option<Self> {
         let theirs = DateTime::from_str(date, DateTimeFormat::HttpDate).ok()?;
         Some(Self::between(now(), SystemTime::try_from(theirs).ok()?))
@@ -140,7 +142,7 @@ impl Skew {
         }
     }
 
-    /// The sentence about a clock that is too wrong for the service.
+    /// Returns an error message if the skew is large enough for the service to reject requests.
     fn sentence(self, service: Service) -> Option<String> {
         let minutes = self.by.as_secs() / 60;
         let direction = if self.is_behind { "behind" } else { "ahead of" };
@@ -155,7 +157,7 @@ fn now() -> SystemTime {
     SystemTime::now()
 }
 
-/// Describes an answer that is no list.
+/// Creates a failure from an error response.
 fn of_answer<E: ProvideErrorMetadata + Error + 'static>(
     error: &E,
     (status, request_id): (u16, Option<&str>),
@@ -171,7 +173,7 @@ fn of_answer<E: ProvideErrorMetadata + Error + 'static>(
     };
     let message = error.message().unwrap_or("no message");
     let (kind, session, sentence) = match kind_of(code, status, message, service) {
-        // A refusal for the time of a request seldom says so: the date of the answer does.
+        // A rejection caused by clock skew rarely says so, but the response's `Date` header reveals it.
         Meaning { kind: Rejected, session, sentence } if sentence.contains("credentials") => {
             let clock = skew.and_then(|skew| skew.sentence(service));
             (Rejected, session, clock.unwrap_or_else(|| sentence.into_owned()))
@@ -183,7 +185,7 @@ fn of_answer<E: ProvideErrorMetadata + Error + 'static>(
     Failure::new(kind, &text).with_session(session)
 }
 
-/// The meaning of a code.
+/// The interpretation of an AWS error code.
 struct Meaning {
     kind: FailureKind,
     session: Session,

@@ -1,4 +1,4 @@
-//! An EC2 without sockets, which gives the answers of a fuzzer.
+//! Provides an in-memory EC2 endpoint that serves fuzzer input as its responses.
 
 #![expect(clippy::unwrap_in_result, reason = "a broken invariant should stop the fuzzer")]
 
@@ -25,7 +25,7 @@ use crate::{
     spec::{keys::Keys, pairs},
 };
 
-/// A server that sends its pages one after the other, and then from the first again.
+/// A fake EC2 server that returns its pages in order, and starts again after the last one.
 #[derive(Debug, Clone)]
 struct Ec2 {
     pages: Arc<Vec<Vec<u8>>>,
@@ -50,8 +50,8 @@ impl HttpClient for Ec2 {
     }
 }
 
-/// Polls for instances with these pages, each a byte for the status and a body, with zeros between them; and parses the
-/// whole as the metadata of an ECS task.
+/// Polls for instances with `data` as the responses: pages separated by zero bytes, each a status byte followed by a
+/// body. Also parses the whole input as ECS task metadata.
 pub(crate) fn ask(data: &[u8]) -> Result<Seeds, DiscoverError> {
     drop(region::region_of_task(&String::from_utf8_lossy(data)));
     let pages = data.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect();

@@ -1,4 +1,4 @@
-//! The list of instances, page by page, and the addresses in it.
+//! Lists EC2 instances page by page, and extracts their addresses.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,27 +19,28 @@ use crate::{
     line::short,
 };
 
-/// Most pages in a poll. With 1000 instances a page they hold more than an account can have; an endpoint that gives more
-/// is broken.
+/// Maximum number of pages per poll. At 1000 instances per page this exceeds what an account can have, so an endpoint
+/// that returns more is broken.
 const MAX_PAGES: usize = 200;
 
-/// Most warnings about addresses that do not parse.
+/// Maximum number of warnings about unparsable addresses.
 const MAX_WARNINGS: usize = 16;
 
-/// The sum of the pages read so far.
+/// The accumulated results of the pages read so far.
 #[derive(Default)]
 struct Listing {
     ips: BTreeMap<IpAddr, Facts>,
     /// Number of instances.
     instances: usize,
-    /// Number of instances without an address of the kind asked for.
+    /// Number of instances without an address of the requested type.
     bare: usize,
-    /// Number of those that have an IPv6 address.
+    /// Number of instances that lack the requested address type but have an IPv6 address.
     bare_with_v6: usize,
     warnings: Vec<String>,
 }
 
-/// Asks EC2 for all pages. If any page fails, the poll fails: half a list would make the asker forget the other half.
+/// Fetches all pages from EC2. If any page fails, the whole poll fails, because a partial list would make the caller
+/// forget the remaining seeds.
 pub(crate) async fn list(client: &Client, spec: &Instances, port: u16, way: &Way) -> Result<Seeds, Failure> {
     let mut listing = Listing::default();
     let mut tokens = BTreeSet::new();
@@ -107,7 +108,8 @@ impl Listing {
     fn into_seeds(mut self, addr_type: AddrType, port: u16) -> Seeds {
         if self.bare > 0 {
             let (bare, all, kind) = (self.bare, self.instances, addr_type.name());
-            // An IPv6-only subnet gives no address of a private range: EC2 calls all of them public.
+            // Instances in an IPv6-only subnet have no address in a private range: EC2 treats all their addresses as
+            // public.
             let hint = match self.bare_with_v6 {
                 0 => String::new(),
                 some => format!("; {some} of them have an IPv6 address: addr_type=public_v6 takes those"),
@@ -121,7 +123,7 @@ impl Listing {
     }
 }
 
-/// Id, state and zone of an instance.
+/// Returns the id, state and availability zone of an instance.
 fn facts(instance: &Instance) -> Facts {
     let state = instance.state().and_then(|state| state.name()).map_or("", |name| name.as_str());
     let zone = instance.placement().and_then(|placement| placement.availability_zone());

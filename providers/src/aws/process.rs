@@ -1,5 +1,5 @@
-//! `credential_process`: a command that prints credentials. It has its time and ends with it, together with whatever it has
-//! started.
+//! Runs a profile's `credential_process`, a command that prints credentials. On timeout, the command and all its child
+//! processes are killed.
 
 use std::{process::Stdio, time::Duration};
 
@@ -14,16 +14,17 @@ use tokio::{
 
 use crate::group::Group;
 
-/// Time for the command. It leaves a poll of 15 s enough for EC2.
+/// Timeout for the command. It leaves enough of a 15 s poll for the EC2 calls.
 const TIME: Duration = Duration::from_secs(8);
 
-/// Bytes read of the command's output: credentials have a few thousand at most.
+/// Maximum number of bytes read from the command's output. Credentials take a few thousand at most.
 const MAX_OUTPUT: u64 = 64 * 1024;
 
-/// Runs the command and reads its credentials.
+/// Runs the command and parses the credentials that it prints.
 ///
 /// # Errors
-/// A sentence about the command, which it follows. What the command printed is not in it: that may be secret.
+/// Returns a message that is meant to follow the command's name. It never includes the command's output, which may be
+/// secret.
 pub(crate) async fn run(command: &str) -> Result<Credentials, String> {
     run_within(command, TIME).await
 }
@@ -112,14 +113,15 @@ mod tests {
         }
     }
 
-    /// Processes that have this in their command line.
+    /// Counts the processes whose command line contains `mark`.
     fn processes(mark: &str) -> usize {
         let entries = std::fs::read_dir("/proc").unwrap().map_while(Result::ok);
         let lines = entries.filter_map(|entry| std::fs::read(entry.path().join("cmdline")).ok());
         lines.filter(|line| String::from_utf8_lossy(line).contains(mark)).count()
     }
 
-    /// Waits until none of them is left: a killed process goes when its parent looks.
+    /// Waits until no process has `mark` in its command line. A killed process disappears only when its parent reaps
+    /// it.
     async fn none_is_left(mark: &str) {
         let gone = async {
             while processes(mark) > 0 {

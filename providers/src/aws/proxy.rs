@@ -1,4 +1,4 @@
-//! The proxy between the agent and a service, if the environment names one.
+//! Identifies the HTTP proxy, if any, that the environment configures for an AWS service.
 
 use aws_smithy_http_client::Builder;
 use aws_smithy_runtime_api::client::http::SharedHttpClient;
@@ -7,16 +7,16 @@ use hyper_util::client::proxy::matcher::Matcher;
 
 use super::settings::variable;
 
-/// The variables that name proxies, for each scheme those that count before others.
+/// The proxy environment variables for each URL scheme, in order of precedence.
 const VARIABLES: [(&str, [&str; 4]); 2] = [
     ("https", ["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"]),
     ("http", ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"]),
 ];
 
-/// The proxy through which a URL is asked, and the variable that names it; without user and password.
+/// Describes the proxy used for `url` and the variable that sets it, omitting any user name and password.
 pub(crate) fn of(url: &str) -> Option<String> {
     let url: Uri = url.parse().ok()?;
-    // The rules by which the SDK's own client decides.
+    // These are the same rules that the SDK's own client uses.
     let proxy = Matcher::from_env().intercept(&url)?;
     let authority = proxy.uri().authority()?.as_str();
     let host = authority.rsplit('@').next()?;
@@ -25,8 +25,8 @@ pub(crate) fn of(url: &str) -> Option<String> {
     Some(format!("the proxy {host} of {name}"))
 }
 
-/// A client for what answers on this host alone, instance metadata and the credentials of containers: no proxy sees the keys of their
-/// roles, nor answers with its own.
+/// Returns an HTTP client that bypasses any proxy, for the host-local services: instance metadata and container
+/// credentials. A proxy could otherwise see the role's keys, or reply with its own.
 pub(crate) fn past_it() -> SharedHttpClient {
     Builder::new().build_http()
 }

@@ -1,5 +1,5 @@
-//! The region to ask if the spec names none: from the environment, the shared configuration, or the platform that runs the
-//! agent (ECS, EC2).
+//! Determines the AWS region if the spec names none, from the environment, the shared configuration files, or the
+//! platform that the agent runs on (ECS or EC2).
 
 use std::time::Duration;
 
@@ -19,20 +19,20 @@ use super::{
 };
 use crate::discovery::FailureKind;
 
-/// The variable in which ECS gives a task the address of its metadata.
+/// The environment variable in which ECS gives a task the URL of its metadata endpoint.
 const ECS_METADATA: &str = "ECS_CONTAINER_METADATA_URI_V4";
 
-/// Time for the metadata of a task. A link-local service on the same host answers in milliseconds; the SDK gives instance
-/// metadata as long.
+/// Timeout for fetching task metadata. The service is link-local and responds in milliseconds; the SDK uses the same
+/// timeout for instance metadata.
 const ECS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Longest answer read, in bytes: far above the metadata of a task (a few KiB a container).
+/// Maximum response size, in bytes. Task metadata is far smaller: a few KiB per container.
 const ECS_ANSWER_LIMIT: u64 = 1 << 20;
 
 /// Path of the region in instance metadata.
 const METADATA_PATH: &str = "/latest/meta-data/placement/region";
 
-/// Asks every place for the region, in this order. A value that is none names its place.
+/// Tries each source of the region in turn. An invalid value gives an error that names its source.
 pub(crate) async fn find(settings: &Settings, metadata: &imds::Client) -> Result<Region, Failure> {
     for name in ["AWS_REGION", "AWS_DEFAULT_REGION"] {
         if let Some(value) = variable(name) {
@@ -74,7 +74,7 @@ async fn ask_metadata(metadata: &imds::Client) -> Result<Region, String> {
     Ok(Region::new(String::from(region)))
 }
 
-/// The region of the ECS task that the agent runs in, if it does.
+/// Returns the region of the ECS task that the agent runs in; `None` outside ECS or if the request fails.
 async fn ask_ecs() -> Option<Region> {
     let uri = variable(ECS_METADATA)?;
     match timeout(ECS_TIMEOUT, ask_task(&uri)).await {
@@ -90,7 +90,8 @@ async fn ask_ecs() -> Option<Region> {
     }
 }
 
-/// Asks the metadata of a task for the region, in HTTP/1.0, so that the end of the connection is the end of the answer.
+/// Fetches the region from the task metadata endpoint. Uses HTTP/1.0, so that the response ends when the connection
+/// closes.
 async fn ask_task(uri: &str) -> Result<Region, String> {
     let uri: http::Uri = uri.parse().map_err(|e| format!("{ECS_METADATA} is no URL: {e}"))?;
     let authority = uri.authority().ok_or_else(|| format!("{ECS_METADATA} names no host"))?;

@@ -1,4 +1,4 @@
-//! The AWS settings of this process: its environment, and the profile in the shared configuration files.
+//! Reads this process's AWS settings from the environment and from the profile in the shared configuration files.
 
 use std::path::PathBuf;
 
@@ -11,42 +11,42 @@ use aws_types::os_shim_internal::{Env, Fs};
 
 use super::causes::chain;
 
-/// The profile that counts if none is named.
+/// The profile used if none is named.
 const DEFAULT_PROFILE: &str = "default";
 
-/// Most profiles on the way from one to the source of its credentials.
+/// Maximum number of profiles followed in a `source_profile` chain.
 const MAX_SOURCES: usize = 8;
 
-/// A variable of the environment. One that is empty, or has blanks alone, counts as not set: charts and unit files give such
-/// for every setting that is left out.
+/// Reads an environment variable. An empty or whitespace-only value counts as unset, because Helm charts and unit files
+/// produce those for omitted settings.
 #[expect(clippy::disallowed_methods, reason = "the variables of every AWS tool; no settings of ours")]
 pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
 
-/// Tests whether a variable is set, and has nothing in it.
+/// Returns true if a variable is set but is empty or only whitespace.
 #[expect(clippy::disallowed_methods, reason = "the variables of every AWS tool; no settings of ours")]
 fn is_blank(name: &str) -> bool {
     std::env::var(name).is_ok_and(|value| value.trim().is_empty())
 }
 
-/// The name of a profile, and the one who names it.
+/// The name of the AWS profile to use, and whether it was chosen explicitly.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ProfileName {
-    /// The spec or `AWS_PROFILE`.
+    /// A profile named in the spec or in `AWS_PROFILE`.
     Named(String),
-    /// Nobody: it is `default`.
+    /// No profile was named, so `default` is used.
     Default,
 }
 
 impl ProfileName {
-    /// The profile that a spec names, or else the environment.
+    /// Returns the profile named in the spec, or else in the environment.
     pub(crate) fn of(spec: Option<&str>) -> Self {
         let named = spec.map(str::to_owned).or_else(|| variable("AWS_PROFILE"));
         named.map_or(Self::Default, Self::Named)
     }
 
-    /// The name.
+    /// Returns the profile's name.
     pub(crate) fn as_str(&self) -> &str {
         match self {
             Self::Named(name) => name,
@@ -55,31 +55,31 @@ impl ProfileName {
     }
 }
 
-/// The settings, read anew whenever credentials are.
+/// The AWS settings. They are reloaded whenever credentials are resolved.
 pub(crate) struct Settings {
-    /// The profile that counts.
+    /// The selected profile.
     pub(crate) profile: ProfileName,
-    /// The files that it is in.
+    /// The shared configuration and credentials files.
     pub(crate) files: EnvConfigFiles,
-    /// All profiles, or the fault of the files, with path and line.
+    /// All profiles, or the error from loading the files, with path and line.
     pub(crate) profiles: Result<EnvConfigSections, String>,
 }
 
-/// The origin of a profile's credentials that needs more than the SDK.
+/// A source of a profile's credentials that this crate handles itself instead of leaving it to the SDK.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// A command, and the roles that its credentials are to assume, one after the other.
+    /// A `credential_process` command, and the roles to assume in turn with its credentials.
     Process {
         /// The command line.
         command: String,
-        /// The profile that has it.
+        /// The profile that defines the command.
         profile: String,
-        /// The roles.
+        /// The roles to assume, in order.
         roles: Vec<Role>,
     },
-    /// A log-in of a person.
+    /// An interactive login such as SSO, which an agent cannot use.
     Login {
-        /// The profile that has it.
+        /// The profile that requires the login.
         profile: String,
     },
 }
@@ -87,16 +87,16 @@ pub(crate) enum Origin {
 /// A role to assume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Role {
-    /// `role_arn`.
+    /// The profile's `role_arn` setting.
     pub(crate) arn: String,
-    /// `role_session_name`.
+    /// The profile's `role_session_name` setting.
     pub(crate) session_name: Option<String>,
-    /// `external_id`.
+    /// The profile's `external_id` setting.
     pub(crate) external_id: Option<String>,
 }
 
 impl Settings {
-    /// Reads the files.
+    /// Loads the shared configuration and credentials files.
     pub(crate) async fn read(spec_profile: Option<&str>) -> Self {
         let profile = ProfileName::of(spec_profile);
         let files = files();
@@ -110,23 +110,24 @@ impl Settings {
         Self { profile, files, profiles }
     }
 
-    /// A value of the profile.
+    /// Returns a setting of the selected profile, unless it is missing or empty.
     pub(crate) fn value(&self, key: &str) -> Option<&str> {
         self.get(self.profile.as_str())?.get(key).filter(|value| !value.trim().is_empty())
     }
 
-    /// The endpoint of the Security Token Service, if a setting gives it.
+    /// Returns the name of the Security Token Service for error messages, with its endpoint if one is configured.
     pub(crate) fn sts(&self) -> String {
         let given = variable("AWS_ENDPOINT_URL_STS").or_else(|| variable("AWS_ENDPOINT_URL"));
         given.map_or_else(|| "STS".to_owned(), |url| format!("STS at {url}"))
     }
 
-    /// Tests whether the profile has STS give it a role.
+    /// Returns true if the profile assumes a role through STS.
     pub(crate) fn has_role(&self) -> bool {
         self.value("role_arn").is_some()
     }
 
-    /// Follows the profile's sources to one that the SDK does not serve, or not well.
+    /// Follows the profile's `source_profile` chain, and returns the credential source if it is one that the SDK
+    /// handles badly or not at all.
     pub(crate) fn origin(&self) -> Option<Origin> {
         let mut roles = Vec::new();
         let mut name = self.profile.as_str();
@@ -161,7 +162,7 @@ impl Settings {
     }
 }
 
-/// The files that the environment names, or else the usual ones.
+/// Returns the shared configuration files named in the environment, or else the default ones.
 fn files() -> EnvConfigFiles {
     let mut files = EnvConfigFiles::builder();
     for (variable, file, kind) in [

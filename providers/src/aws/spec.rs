@@ -1,4 +1,5 @@
-//! The keys of `provider=aws`, and the question made of their values: which machines, asked for where and by whom.
+//! Defines the keys of `provider=aws`, and parses their values into a query: which machines to list, in which region,
+//! and with which credentials.
 
 use std::{collections::BTreeMap, num::NonZeroU16};
 
@@ -15,8 +16,8 @@ use crate::{
 /// The provider's name, as in `provider=NAME`.
 pub(crate) const NAME: &str = "aws";
 
-/// The keys, explained in the README. The access key's id is no secret by itself, but is masked like one: no reader of a
-/// log needs it.
+/// The accepted keys, documented in the README. The access key id is not secret in itself, but is redacted because logs
+/// do not need it.
 pub(crate) const SCHEMA: Schema = Schema {
     provider: NAME,
     keys: &[
@@ -40,38 +41,38 @@ pub(crate) const SCHEMA: Schema = Schema {
     secrets: &["access_key_id", "secret_access_key", "session_token"],
 };
 
-/// Most instances a page that EC2 gives, which makes the fewest calls.
+/// The largest page size that EC2 allows, which minimises the number of calls.
 const MAX_PAGE_SIZE: i32 = 1000;
 
-/// Fewest instances a page that EC2 lets a caller ask for.
+/// The smallest page size that EC2 allows.
 const MIN_PAGE_SIZE: i32 = 5;
 
-/// The values of a spec, checked.
+/// The validated values of an AWS spec.
 #[derive(Clone)]
 pub(crate) struct Query {
     /// The machines to look for.
     pub(crate) sought: Sought,
-    /// Region; `None`: found out at the first poll.
+    /// The region; `None` to detect it on the first poll.
     pub(crate) region: Option<String>,
-    /// URL of the service; `None`: the region's own.
+    /// URL of the service; `None` for the region's standard endpoint.
     pub(crate) endpoint: Option<String>,
-    /// Credentials to ask with.
+    /// The source of the credentials for API calls.
     pub(crate) credentials: Credentials,
-    /// Port of every seed; `None`: the gossip port.
+    /// The port of every seed; `None` for the gossip port.
     pub(crate) port: Option<NonZeroU16>,
 }
 
 /// The machines to look for.
 #[derive(Clone)]
 pub(crate) enum Sought {
-    /// `service=ec2`.
+    /// EC2 instances (`service=ec2`).
     Instances(Instances),
-    /// `service=ecs`.
+    /// ECS tasks (`service=ecs`).
     Tasks(Tasks),
 }
 
 impl Sought {
-    /// The service that lists them.
+    /// Returns the AWS service that lists these machines.
     pub(crate) fn service(&self) -> Service {
         match self {
             Self::Instances(_) => Service::Ec2,
@@ -80,18 +81,18 @@ impl Sought {
     }
 }
 
-/// A service of AWS that lists machines.
+/// An AWS service that lists machines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Service {
-    /// Instances.
+    /// EC2, which lists instances.
     #[default]
     Ec2,
-    /// Tasks.
+    /// ECS, which lists tasks.
     Ecs,
 }
 
 impl Service {
-    /// Its name in sentences.
+    /// Returns the service's name for use in messages.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Ec2 => "EC2",
@@ -99,7 +100,7 @@ impl Service {
         }
     }
 
-    /// The permissions that the calls need.
+    /// Returns the IAM permissions that the API calls need.
     pub(crate) fn permission(self) -> &'static str {
         match self {
             Self::Ec2 => "ec2:DescribeInstances",
@@ -108,43 +109,43 @@ impl Service {
     }
 }
 
-/// Instances of EC2.
+/// A filter for EC2 instances.
 #[derive(Clone)]
 pub(crate) struct Instances {
-    /// Keys and values of the tags that an instance must have, all of them. Never empty.
+    /// The tags that an instance must all have, as keys and values. Never empty.
     pub(crate) tags: BTreeMap<String, String>,
-    /// The states that count.
+    /// The instance states to include.
     pub(crate) states: Vec<InstanceStateName>,
-    /// Kind of addresses to take.
+    /// The type of address to use as the seed.
     pub(crate) addr_type: AddrType,
-    /// Number of instances asked for at a time.
+    /// Number of instances requested per page.
     pub(crate) page_size: i32,
 }
 
-/// Running tasks of ECS.
+/// A filter for running ECS tasks.
 #[derive(Clone)]
 pub(crate) struct Tasks {
-    /// Keys and values of the tags that a task must have, all of them.
+    /// The tags that a task must all have, as keys and values.
     pub(crate) tags: BTreeMap<String, String>,
-    /// Name or ARN of the ECS cluster that they run in; `None`: any.
+    /// Name or ARN of the ECS cluster to search; `None` for all clusters.
     pub(crate) cluster: Option<String>,
-    /// Family of their definition; `None`: any.
+    /// The task definition family; `None` for any.
     pub(crate) family: Option<String>,
 }
 
-/// The place that credentials come from.
+/// The source of AWS credentials.
 #[derive(Clone)]
 pub(crate) enum Credentials {
-    /// The spec, which has the keys or points to them.
+    /// An access key that the spec contains or refers to.
     Keys(AccessKeys),
-    /// A profile of the shared configuration, before anything in the environment.
+    /// A profile in the shared configuration files. It takes precedence over the environment.
     Profile(String),
-    /// The first place at which the SDK finds them.
+    /// The standard AWS credential chain: the first source that has credentials.
     Chain,
 }
 
 impl Credentials {
-    /// The profile, if the spec names one.
+    /// Returns the profile name, if the spec gives one.
     pub(crate) fn profile(&self) -> Option<&str> {
         match self {
             Self::Profile(name) => Some(name),
@@ -156,15 +157,15 @@ impl Credentials {
 /// An access key.
 #[derive(Clone)]
 pub(crate) struct AccessKeys {
-    /// `access_key_id`.
+    /// The value of `access_key_id`.
     pub(crate) id: SecretSource,
-    /// `secret_access_key`.
+    /// The value of `secret_access_key`.
     pub(crate) secret: SecretSource,
-    /// `session_token`, which temporary keys have.
+    /// The value of `session_token`, which only temporary keys have.
     pub(crate) token: Option<SecretSource>,
 }
 
-/// Kind of an instance's addresses.
+/// The type of instance address to use as a seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AddrType {
     /// The private IPv4 address of the primary interface.
@@ -180,7 +181,7 @@ pub(crate) enum AddrType {
 impl AddrType {
     const ALL: [Self; 4] = [Self::PrivateV4, Self::PublicV4, Self::PrivateV6, Self::PublicV6];
 
-    /// The name of the kind in a spec.
+    /// Returns the `addr_type` value that selects this type in a spec.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::PrivateV4 => "private_v4",
@@ -192,7 +193,7 @@ impl AddrType {
 }
 
 impl Query {
-    /// Reads and checks the values.
+    /// Parses and validates the values of a spec.
     pub(crate) fn read(mut keys: Keys) -> Result<Self, SpecError> {
         let sought = match keys.take_optional("service").as_deref() {
             None | Some("ec2") => Sought::Instances(Instances::read(&mut keys)?),
@@ -239,7 +240,7 @@ impl Tasks {
     }
 }
 
-/// Refuses keys that belong to another service.
+/// Rejects keys that apply only to the other service.
 fn leave_out(keys: &mut Keys, others: [&'static str; 2], service: &str) -> Result<(), SpecError> {
     match others.into_iter().find(|key| keys.take_optional(key).is_some()) {
         Some(key) => {
@@ -292,7 +293,7 @@ fn region(keys: &mut Keys) -> Result<Option<String>, SpecError> {
     }
 }
 
-/// Tests whether a text can be a region, which becomes a part of a host name.
+/// Returns true if `text` has only characters that are valid in a region, which becomes part of a host name.
 pub(crate) fn is_region(text: &str) -> bool {
     text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
 }

@@ -1,4 +1,4 @@
-//! The list of running tasks, ECS cluster by ECS cluster, and the addresses of those that have one of their own.
+//! Lists the running tasks in each ECS cluster, and extracts the addresses of tasks that have their own IP address.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,10 +19,10 @@ use crate::{
     line::short,
 };
 
-/// Most calls in a poll, as of pages of instances.
+/// Maximum number of API calls per poll, the same as the page limit for EC2 instances.
 const MAX_CALLS: usize = 200;
 
-/// The question of one poll, with the calls that it may still make.
+/// The state of one poll: the task filter, and the number of API calls made so far.
 struct Poll<'a> {
     client: &'a Client,
     sought: &'a Tasks,
@@ -30,7 +30,7 @@ struct Poll<'a> {
     calls: usize,
 }
 
-/// The sum of the tasks read so far.
+/// The accumulated results of the tasks read so far.
 #[derive(Default)]
 struct Listing {
     instances: BTreeMap<SocketAddr, Facts>,
@@ -38,7 +38,8 @@ struct Listing {
     tasks: usize,
 }
 
-/// Asks ECS for all tasks that are sought. If any call fails, the poll fails: half a list would make the asker forget the other half.
+/// Fetches all matching tasks from ECS. If any call fails, the whole poll fails, because a partial list would make the
+/// caller forget the remaining seeds.
 pub(crate) async fn list(client: &Client, sought: &Tasks, port: u16, way: &Way) -> Result<Seeds, Failure> {
     let mut poll = Poll { client, sought, way, calls: 0 };
     let clusters = match &sought.cluster {
@@ -58,7 +59,7 @@ pub(crate) async fn list(client: &Client, sought: &Tasks, port: u16, way: &Way) 
 }
 
 impl Poll<'_> {
-    /// Counts a call. An endpoint that gives page after page is broken.
+    /// Counts an API call, and fails above the limit: an endpoint that paginates endlessly is broken.
     fn call(&mut self) -> Result<(), Failure> {
         self.calls += 1;
         if self.calls > MAX_CALLS {
@@ -137,7 +138,7 @@ impl Listing {
     }
 }
 
-/// Id, state and zone of a task.
+/// Returns the id, state and availability zone of a task.
 fn facts(task: &Task) -> Facts {
     let id = task.task_arn().and_then(|arn| arn.rsplit('/').next()).unwrap_or_default();
     Facts {

@@ -1,5 +1,5 @@
-//! The certificates that are trusted: those of the system, or of the bundle that `AWS_CA_BUNDLE` or a profile's `ca_bundle`
-//! names, as for every AWS tool.
+//! Selects the trusted CA certificates as other AWS tools do: the bundle named by `AWS_CA_BUNDLE` or the profile's
+//! `ca_bundle`, or else the system's.
 
 use aws_config::{ConfigLoader, provider_config::ProviderConfig};
 use aws_smithy_http_client::{
@@ -15,15 +15,15 @@ use super::{
 };
 use crate::discovery::FailureKind;
 
-/// A HTTP client of its own, if a bundle is named.
+/// The TLS trust settings. Holds a dedicated HTTP client if a custom CA bundle is configured.
 pub(crate) struct Trust {
     client: Option<SharedHttpClient>,
-    /// Place where a certificate of one's own belongs, for the error.
+    /// Location of the CA bundle in use, for error messages about untrusted certificates.
     pub(crate) bundle: String,
 }
 
 impl Trust {
-    /// Reads the bundle.
+    /// Reads and validates the custom CA bundle, if one is configured.
     pub(crate) fn read(settings: &Settings) -> Result<Self, Failure> {
         let from_profile = || Some(("ca_bundle of the profile", settings.value("ca_bundle")?.to_owned()));
         let named = variable("AWS_CA_BUNDLE").map(|path| ("AWS_CA_BUNDLE", path)).or_else(from_profile);
@@ -45,7 +45,7 @@ impl Trust {
         }
     }
 
-    /// Puts the client into a configuration of the SDK.
+    /// Makes an SDK configuration use the custom CA bundle, if there is one.
     pub(crate) fn apply(&self, loader: ConfigLoader) -> ConfigLoader {
         match &self.client {
             Some(client) => loader.http_client(client.clone()),
@@ -53,7 +53,7 @@ impl Trust {
         }
     }
 
-    /// Puts the client into a configuration of places of credentials.
+    /// Makes a credential provider configuration use the custom CA bundle, if there is one.
     pub(crate) fn configure(&self, config: ProviderConfig) -> ProviderConfig {
         match &self.client {
             Some(client) => config.with_http_client(client.clone()),

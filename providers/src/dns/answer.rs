@@ -1,59 +1,59 @@
-//! The word of a message about the name that was asked for. Records of other names in it say nothing: a server that adds them
-//! is wrong, or wants to be believed about names that nobody asked it for (RFC 2181, 5.4.1).
+//! Interprets a DNS response for the queried name. Records for other names are ignored: a server that adds them is
+//! either broken or attempting cache poisoning (RFC 2181, 5.4.1).
 
 use hickory_resolver::proto::{
     op::{Message, ResponseCode},
     rr::{Name, RData, Record, RecordType},
 };
 
-/// Number of aliases followed from one name to the next.
+/// Maximum length of a CNAME chain that is followed.
 pub(crate) const MAX_ALIASES: usize = 8;
 
-/// Longest time to live (RFC 2181, 8): greater numbers have the highest bit set, and mean 0.
+/// Maximum TTL (RFC 2181, 8). Larger values have the highest bit set and are treated as 0.
 const MAX_TTL: u32 = i32::MAX.cast_unsigned();
 
-/// The data of a record, and its time to live in seconds.
+/// The data of a DNS record, with its TTL in seconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Dated<T> {
-    /// The data.
+    /// The record's data.
     pub(crate) data: T,
-    /// Time to live: the lowest of the record's own and those of the aliases that led to it.
+    /// The lowest TTL among the record itself and the CNAME records that led to it.
     pub(crate) ttl: u32,
 }
 
-/// The answer of a name server that counts.
+/// A conclusive answer from a name server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// Records of the kind asked for. Never empty.
+    /// Records of the requested type. Never empty.
     Records(Vec<Dated<RData>>),
-    /// An alias, whose own records are not in the message: they are asked for next.
+    /// A CNAME target whose records are not in the response and must be queried next.
     Alias(Dated<Name>),
-    /// No records, and the server knows that there are none.
+    /// A negative answer: the server confirms that there are no records.
     Absent(Absence),
 }
 
-/// The kind of an absence.
+/// The kind of a negative DNS answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Absence {
-    /// The name does not exist.
+    /// The name does not exist (NXDOMAIN).
     Name,
-    /// The name exists, and has no record of the kind asked for.
+    /// The name exists but has no record of the requested type (NODATA).
     Records,
 }
 
-/// The weight of a message.
+/// The classification of a DNS response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It counts.
+    /// A conclusive answer.
     Answer(Answer),
-    /// It has nothing in it, not even a proof that there is nothing (RFC 2308), and comes from a server that neither has
-    /// the name nor asks others for it. It counts only if no other server knows more.
+    /// An empty response without proof of non-existence (RFC 2308), from a server that is neither authoritative nor
+    /// recursive. It is used only if no other server has a better answer.
     Empty,
-    /// The server cannot answer.
+    /// The server returned an error code.
     Refusal(ResponseCode),
 }
 
-/// Weighs the answer to a question.
+/// Classifies the response to a query for records of type `kind` at `name`.
 pub(crate) fn weigh(message: &Message, name: &Name, kind: RecordType) -> Verdict {
     let code = message.metadata.response_code;
     if code == ResponseCode::NXDomain {
@@ -80,7 +80,7 @@ pub(crate) fn weigh(message: &Message, name: &Name, kind: RecordType) -> Verdict
     }
 }
 
-/// Follows the aliases in a message from a name to the last of them. A circle ends after [`MAX_ALIASES`].
+/// Follows the CNAME chain in a response from `name` to its end. A loop is cut off after [`MAX_ALIASES`] steps.
 fn end_of_aliases(records: &[Record], name: &Name) -> Dated<Name> {
     let mut end = Dated { data: name.clone(), ttl: MAX_TTL };
     for _ in 0..MAX_ALIASES {
@@ -128,7 +128,7 @@ mod tests {
         Record::from_rdata(name("test."), 30, RData::SOA(data))
     }
 
-    /// The verdict about `m.test.` of a message with these answers and authorities.
+    /// Classifies a response to a query for `m.test.` that has these answer and authority records.
     fn verdict(code: ResponseCode, answers: Vec<Record>, authorities: Vec<Record>) -> Verdict {
         let mut message = Message::query();
         message.metadata.response_code = code;

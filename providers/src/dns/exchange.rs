@@ -1,4 +1,4 @@
-//! One question to one name server: the bytes that go out, and the message that comes back.
+//! Sends one DNS query to one name server and reads the response.
 
 use std::{io, net::SocketAddr};
 
@@ -12,40 +12,40 @@ use tokio::{
     net::{TcpStream, UdpSocket},
 };
 
-/// Longest answer in a datagram that a question with EDNS asks for: what no path fragments (DNS flag day 2020).
+/// The UDP payload size advertised with EDNS, chosen to avoid IP fragmentation (DNS flag day 2020).
 const MAX_DATAGRAM: u16 = 1232;
 
-/// Bytes read of a datagram: a server may send more than it was asked for.
+/// Size of the UDP receive buffer. A server may send more than the advertised payload size.
 const BUFFER: usize = 4096;
 
-/// The way of a question.
+/// The transport protocol of a DNS query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Transport {
-    /// A datagram.
+    /// A UDP datagram.
     Udp,
-    /// A stream, which holds an answer of any length.
+    /// A TCP stream, which can carry responses too large for a datagram.
     Tcp,
 }
 
-/// The kind of a question: with or without a word on how long an answer may be.
+/// Whether a query uses EDNS to advertise a larger response size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Extension {
-    /// It does (RFC 6891).
+    /// The query uses EDNS (RFC 6891).
     Edns,
-    /// It is as plain as in RFC 1035, so that 512 bytes are the most.
+    /// A plain RFC 1035 query, which limits UDP responses to 512 bytes.
     Plain,
 }
 
-/// A question as it is sent, and what its answer must repeat.
+/// An encoded DNS query, with the id and question that its response must echo.
 pub(crate) struct Question {
     id: u16,
     query: Query,
-    /// The message.
+    /// The encoded message.
     pub(crate) bytes: Vec<u8>,
 }
 
 impl Question {
-    /// Makes a question, with a random id; fails on a name that is too long for a message.
+    /// Builds a query with a random id. Fails if the name is too long to encode.
     pub(crate) fn new(name: &Name, kind: RecordType, extension: Extension) -> io::Result<Self> {
         let query = Query::query(name.clone(), kind);
         let mut message = Message::query();
@@ -60,10 +60,10 @@ impl Question {
         Ok(Self { id: message.metadata.id, query, bytes })
     }
 
-    /// Reads a message, if it answers this question: the same id, and the same question in it. A server that refuses may
-    /// leave the question out, as those do that cannot read it.
+    /// Decodes `bytes` if they are a response to this query, with the same id and question. An error response may omit
+    /// the question, as happens when the server cannot parse it.
     pub(crate) fn read(&self, bytes: &[u8]) -> Option<Message> {
-        // The id first: what comes from elsewhere is not worth decoding.
+        // Check the id first, to avoid decoding unrelated packets.
         (*bytes.first_chunk::<2>()? == self.id.to_be_bytes()).then_some(())?;
         let message = Message::from_vec(bytes).ok()?;
         let metadata = &message.metadata;
@@ -77,10 +77,10 @@ impl Question {
     }
 }
 
-/// A way to name servers.
+/// An abstraction of the network over which name servers are queried.
 #[async_trait]
 pub(crate) trait Network: Send + Sync {
-    /// Sends a question and waits, for as long as it takes, for its answer.
+    /// Sends a query and waits for its response, without a timeout.
     async fn exchange(
         &self,
         server: SocketAddr,
@@ -89,7 +89,7 @@ pub(crate) trait Network: Send + Sync {
     ) -> io::Result<Message>;
 }
 
-/// The network of the host.
+/// The real network, reached through the host's sockets.
 pub(crate) struct Host;
 
 #[async_trait]
@@ -107,8 +107,8 @@ impl Network for Host {
     }
 }
 
-/// Asks from a port of its own. The socket is connected, so that no other server's datagrams arrive and a closed port is
-/// noticed at once.
+/// Sends a query over UDP from a new port. The socket is connected, so that datagrams from other servers are dropped
+/// and a closed port is detected immediately.
 async fn exchange_datagrams(server: SocketAddr, question: &Question) -> io::Result<Message> {
     let any: SocketAddr = match server {
         SocketAddr::V4(_) => ([0, 0, 0, 0], 0).into(),
@@ -145,7 +145,7 @@ mod tests {
         Question::new(&Name::from_ascii("a.test.").unwrap(), RecordType::A, Extension::Edns).unwrap()
     }
 
-    /// The answer to a question, with this code, changed by `change`.
+    /// Builds a response to `question` with this response code, then applies `change` to it.
     fn answer(question: &Question, code: ResponseCode, change: fn(&mut Message)) -> Vec<u8> {
         let mut message = Message::from_vec(&question.bytes).unwrap();
         message.metadata.message_type = MessageType::Response;

@@ -1,4 +1,4 @@
-//! A network without sockets, whose only name server gives the answers of a fuzzer.
+//! Provides an in-memory network whose only name server serves fuzzer input as its responses.
 
 #![expect(clippy::unwrap_in_result, reason = "a broken invariant should stop the fuzzer")]
 
@@ -22,14 +22,14 @@ use super::{
 };
 use crate::discovery::{DiscoverError, Seeds};
 
-/// A network whose name server sends the next answer for each query.
+/// A fake network whose name server replies to each query with the next prepared response.
 struct Answers {
     answers: Vec<Vec<u8>>,
     /// Number of answers sent.
     sent: AtomicUsize,
 }
 
-/// Records that a fuzzer asks for.
+/// The record types that the fuzz target queries.
 #[derive(Clone, Copy)]
 pub(crate) enum Asked {
     /// SRV records, and the addresses of their targets.
@@ -38,7 +38,8 @@ pub(crate) enum Asked {
     Host,
 }
 
-/// Polls a network of these answers, each a length (in fours of bytes) and as many bytes.
+/// Runs a lookup against the responses encoded in `data`. Each is a length byte, in units of four bytes, followed by
+/// that much data.
 pub(crate) fn ask(asked: Asked, data: &[u8]) -> Result<Seeds, DiscoverError> {
     let mut answers = Vec::new();
     let mut rest = data;
@@ -60,8 +61,8 @@ pub(crate) fn ask(asked: Asked, data: &[u8]) -> Result<Seeds, DiscoverError> {
     seeds_of(found.map_err(|miss| miss.sentence().to_owned()))
 }
 
-/// Makes the reply to a query of an answer: flags, the number of records in each of three sections, and the records. An
-/// answer that is too short for those makes none.
+/// Builds the DNS response to `query` from fuzzer input: the flags, the record counts of the three sections, and the
+/// records. Returns `None` if the input is too short.
 fn reply(query: &[u8], answer: &[u8]) -> Option<Vec<u8>> {
     let (flags, rest) = answer.split_first_chunk::<2>()?;
     let (counts, records) = rest.split_first_chunk::<3>()?;
@@ -75,7 +76,8 @@ fn reply(query: &[u8], answer: &[u8]) -> Option<Vec<u8>> {
 
 #[async_trait]
 impl Network for Answers {
-    /// An error in place of silence, which would take a time-out for each query.
+    /// Returns the next response, or an error if there is none. Staying unresponsive instead would cost a timeout per
+    /// query.
     async fn exchange(&self, _: SocketAddr, _: Transport, question: &Question) -> io::Result<Message> {
         let number = self.sent.fetch_add(1, Ordering::Relaxed);
         let bytes = self.answers.get(number).and_then(|answer| reply(&question.bytes, answer));

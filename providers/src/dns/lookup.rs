@@ -1,4 +1,4 @@
-//! Look-ups: from a name to addresses with their ports, as many as name servers answer for.
+//! Resolves a DNS name to addresses and ports, keeping partial results if some queries fail.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,20 +16,22 @@ use super::{
     servers::Servers,
 };
 
-/// Number of targets looked up at a time: two queries each, well below the 150 that dnsmasq forwards at a time by default.
+/// Number of SRV targets resolved concurrently. At two queries each, this is well below dnsmasq's default limit of 150
+/// concurrent queries.
 const LOOKUPS: usize = 16;
 
-/// Time for all targets together; answers that came by then are kept. 120 targets that are answered take 0.07 s.
+/// Timeout for resolving all SRV targets; answers received by then are kept. Resolving 120 targets takes 0.07 s if the
+/// server responds.
 const TARGETS_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// The outcome of a look-up.
+/// The result of a successful DNS lookup.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
-    /// Addresses, those with the lowest priority first.
+    /// The addresses, ordered by SRV priority, lowest value first.
     pub(crate) addrs: BTreeSet<FoundAddr>,
-    /// The lowest time to live of the records used, in seconds, as the server gave it.
+    /// The lowest TTL of the records used, in seconds, as the server reported it.
     pub(crate) min_ttl: Option<u32>,
-    /// Problems met beside the addresses found.
+    /// Non-fatal problems encountered during the lookup.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -39,26 +41,26 @@ impl Found {
     }
 }
 
-/// An address of a look-up, in the order in which clients should use it.
+/// An address found by a lookup. Values sort in the order in which clients should use them.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FoundAddr {
-    /// Priority of the SRV record, the lowest first; 0 without one.
+    /// Priority of the SRV record, where lower is preferred; 0 if there is no SRV record.
     priority: u16,
     /// The address.
     pub(crate) addr: SocketAddr,
 }
 
-/// The reason for which a look-up found nothing.
+/// The reason why a lookup found no addresses.
 #[derive(Debug)]
 pub(crate) enum Miss {
-    /// There is nothing under this name: the sentence says so. Another name may have more.
+    /// The name definitely has no records, as the message explains. Another name from the search list may have some.
     Absent(String),
-    /// Nobody knows whether there is.
+    /// The lookup failed, so it is unknown whether records exist.
     Unknown(String),
 }
 
 impl Miss {
-    /// The sentence.
+    /// Returns the error message.
     pub(crate) fn sentence(&self) -> &str {
         match self {
             Self::Absent(sentence) | Self::Unknown(sentence) => sentence,
@@ -66,7 +68,7 @@ impl Miss {
     }
 }
 
-/// A service at a target: priority and port of an SRV record.
+/// The priority and port of one SRV record for a target.
 struct Offer {
     priority: u16,
     port: u16,
@@ -75,19 +77,19 @@ struct Offer {
 /// The addresses of one name.
 struct Addresses {
     records: Vec<Dated<IpAddr>>,
-    /// The reason for which there are none, or for which others may be missing.
+    /// The reason why there are no addresses, or why some may be missing.
     problem: Option<Miss>,
 }
 
-/// Looks up the hosts of a service, at the ports of their SRV records. Every target counts, whatever its priority: targets
-/// that clients should not use yet are members all the same.
+/// Resolves the SRV records of a service to addresses and ports. All targets are included regardless of priority,
+/// because standby targets are cluster members too.
 pub(crate) async fn service(servers: &Servers, name: &Name) -> Result<Found, Miss> {
     let mut found = Found::default();
     let mut targets: BTreeMap<Name, Vec<Offer>> = BTreeMap::new();
     for Dated { data, ttl } in records(servers, name, RecordType::SRV).await? {
         let Some(SRV { priority, port, target, .. }) = srv(data) else { continue };
         found.note_ttl(ttl);
-        // The root as a target says that the service is not offered (RFC 2782).
+        // The target `.` means that the service is not offered (RFC 2782).
         if !target.is_root() {
             targets.entry(target).or_default().push(Offer { priority, port });
         }
@@ -123,7 +125,7 @@ pub(crate) async fn service(servers: &Servers, name: &Name) -> Result<Found, Mis
     Ok(found)
 }
 
-/// Looks up the addresses of a name, all at one port.
+/// Resolves the A and AAAA records of `name`, and gives every address the same port.
 pub(crate) async fn hosts(servers: &Servers, name: &Name, port: u16) -> Result<Found, Miss> {
     let Addresses { records, problem } = addresses(servers, name).await;
     let mut found = Found::default();
@@ -140,7 +142,7 @@ pub(crate) async fn hosts(servers: &Servers, name: &Name, port: u16) -> Result<F
     }
 }
 
-/// Looks up A and AAAA records of a name at the same time.
+/// Queries the A and AAAA records of a name concurrently.
 async fn addresses(servers: &Servers, name: &Name) -> Addresses {
     let (v4, v6) =
         tokio::join!(records(servers, name, RecordType::A), records(servers, name, RecordType::AAAA));
@@ -150,7 +152,7 @@ async fn addresses(servers: &Servers, name: &Name) -> Addresses {
     for answer in [v4, v6] {
         match answer {
             Ok(records) => found.extend(records.into_iter().filter_map(ip)),
-            // A host without an IPv6 address is no fault.
+            // A host without an IPv6 address is not an error.
             Err(miss @ Miss::Absent(_)) => absent = Some(miss),
             Err(miss @ Miss::Unknown(_)) => failed = Some(miss),
         }
@@ -165,10 +167,10 @@ async fn addresses(servers: &Servers, name: &Name) -> Addresses {
     Addresses { records: found, problem }
 }
 
-/// The end of a sentence about a name that does not exist.
+/// The suffix of the error message for a name that does not exist.
 const NXDOMAIN: &str = "does not exist (NXDOMAIN)";
 
-/// Asks for the records of a name, and of the names that it is an alias for.
+/// Queries the records of a name, following CNAME records.
 async fn records(servers: &Servers, name: &Name, kind: RecordType) -> Result<Vec<Dated<RData>>, Miss> {
     let mut asked = Dated { data: name.clone(), ttl: u32::MAX };
     for _ in 0..MAX_ALIASES {

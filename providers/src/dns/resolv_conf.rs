@@ -1,4 +1,5 @@
-//! `/etc/resolv.conf`, read as the C library reads it (resolv.conf(5)): the name servers in their order, and the search list.
+//! Parses `/etc/resolv.conf` as the C library does (resolv.conf(5)), to get the ordered name servers and the search
+//! list.
 
 use std::{
     io,
@@ -10,42 +11,42 @@ use hickory_resolver::proto::rr::Name;
 use super::exchange::Transport;
 use crate::text;
 
-/// The file.
+/// Path of the resolver configuration file.
 pub(crate) const PATH: &str = "/etc/resolv.conf";
 
 /// Size limit of the file. Generated files have less than 2 KiB, mostly comments.
 const SIZE_LIMIT: usize = 256 << 10;
 
-/// The port of name servers (RFC 1035).
+/// The standard DNS port (RFC 1035).
 pub(crate) const DNS_PORT: u16 = 53;
 
-/// Most name servers that are asked; the C library takes as many and leaves out others (`MAXNS`).
+/// Maximum number of name servers used. The C library has the same limit (`MAXNS`) and ignores the rest.
 const MAX_SERVERS: usize = 3;
 
-/// Most domains of the search list that are tried. Each may cost a question, and a poll has its time.
+/// Maximum number of search domains tried. Each may cost a query, and a poll has limited time.
 const MAX_SEARCH: usize = 8;
 
-/// Highest number of dots that `ndots` may ask for; the C library takes no more.
+/// Maximum value of the `ndots` option, as in the C library.
 const MAX_NDOTS: u8 = 15;
 
-/// The content of the file. Lines and options that are not known are left out, as the C library does.
+/// The parsed contents of `/etc/resolv.conf`. Unknown lines and options are ignored, as in the C library.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ResolvConf {
-    /// Name servers, in the order in which they are asked.
+    /// The name servers, in the order in which they are queried.
     pub(crate) servers: Vec<SocketAddr>,
-    /// Domains that are tried behind a name, one after the other.
+    /// The search list: domains that are appended to a name in turn.
     pub(crate) search: Vec<Name>,
-    /// Number of dots from which on a name is tried as it stands before the search list, and not behind it.
+    /// The minimum number of dots for a name to be tried as written before the search list, rather than after it.
     pub(crate) ndots: u8,
-    /// The way in which a question goes first.
+    /// The transport that queries use first.
     pub(crate) transport: Transport,
 }
 
 impl ResolvConf {
-    /// Reads the file; one that is missing is taken for an empty one.
+    /// Reads `/etc/resolv.conf`. A missing file is treated as empty.
     ///
     /// # Errors
-    /// A file that is there and cannot be read.
+    /// Fails if the file exists but cannot be read.
     pub(crate) async fn read() -> Result<Self, String> {
         let read = tokio::task::spawn_blocking(|| text::read_bytes(PATH.as_ref(), SIZE_LIMIT)).await;
         match read.unwrap_or_else(|error| Err(error.into())) {
@@ -62,7 +63,7 @@ impl ResolvConf {
             let mut words = line.split_whitespace();
             match words.next() {
                 Some("nameserver") => conf.servers.extend(words.next().and_then(server)),
-                // Of several lines the last one counts.
+                // If there are several such lines, the last one wins.
                 Some("search" | "domain") => {
                     conf.search = words.filter_map(domain).take(MAX_SEARCH).collect();
                 }
@@ -87,7 +88,7 @@ impl ResolvConf {
     }
 }
 
-/// Parses the address of a name server, which may have the zone of a link behind it: `fe80::53%eth0`, `fe80::53%2`.
+/// Parses a name server address, which may have an IPv6 zone suffix: `fe80::53%eth0`, `fe80::53%2`.
 fn server(text: &str) -> Option<SocketAddr> {
     let Some((ip, zone)) = text.split_once('%') else {
         let ip: IpAddr = text.parse().ok()?;

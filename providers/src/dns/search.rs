@@ -1,4 +1,4 @@
-//! The names that a name may stand for, as the C library tries them (resolv.conf(5), `search` and `ndots`).
+//! Expands a name with the DNS search list, in the same order as the C library (resolv.conf(5), `search` and `ndots`).
 
 use hickory_resolver::proto::rr::Name;
 
@@ -8,33 +8,35 @@ use super::{
     spec::Reading,
 };
 
-/// The names to ask for, in their order. Never empty.
+/// Returns the candidate names to query, in order. The list is never empty.
 pub(crate) fn names(name: &Name, reading: Reading, conf: &ResolvConf) -> Vec<Name> {
     if reading != Reading::Search {
         return vec![name.clone()];
     }
     let mut relative = name.clone();
     relative.set_fqdn(false);
-    // A name that is too long with a domain behind it is no name.
+    // Skip domains that would make the name too long.
     let below = conf.search.iter().filter_map(|domain| relative.clone().append_domain(domain).ok());
     let mut names: Vec<Name> = below.collect();
     names.insert(if is_short(name, conf) { names.len() } else { 0 }, name.clone());
     names
 }
 
-/// Tests whether the C library tries the search list before the name itself.
+/// Returns true if the C library would try the search list before the name itself.
 fn is_short(name: &Name, conf: &ResolvConf) -> bool {
     name.num_labels().saturating_sub(1) < conf.ndots
 }
 
-/// Sums up the misses of all names: one that may hide something before one that says that there is nothing.
+/// Combines the failed lookups of all candidate names into one error. It is a definite negative answer only if every
+/// lookup gave one.
 pub(crate) fn sum_up(misses: Vec<Miss>) -> Result<Found, Miss> {
     let unknown = misses.iter().any(|miss| matches!(miss, Miss::Unknown(_)));
     let said = misses.iter().map(Miss::sentence).collect::<Vec<_>>().join("; ");
     Err(if unknown { Miss::Unknown(said) } else { Miss::Absent(said) })
 }
 
-/// Completes the sentence about a name that was not found, if a search list would have been tried by others.
+/// Adds a hint to a "not found" message if the system resolver would have tried the search list but this provider did
+/// not.
 pub(crate) fn hint(sentence: String, name: &Name, reading: Reading, conf: &ResolvConf) -> String {
     if reading != Reading::AsItStands || conf.search.is_empty() || !is_short(name, conf) {
         return sentence;

@@ -1,5 +1,5 @@
-//! The name servers of a poll, asked as the C library asks them, and sooner: in their order, the next one on an error or an
-//! empty answer, and on silence before the first has been given up.
+//! Queries a list of name servers with failover. As in the C library, servers are tried in order, moving on after an
+//! error or an empty response. If a server is slow, the next one is queried in parallel instead of after a timeout.
 
 use std::{
     collections::BTreeMap,
@@ -26,30 +26,30 @@ use super::{
     resolv_conf::DNS_PORT,
 };
 
-/// Times of a question. A name server in the same network answers in milliseconds, one that has to ask others in tens or
-/// hundreds of them; the C library waits 5 s for each (resolv.conf(5), `timeout`) before it asks the next.
+/// The default query timeouts. A name server on the same network responds in milliseconds, or in tens to hundreds if it
+/// has to recurse. The C library waits 5 s for each server (resolv.conf(5), `timeout`) before it tries the next.
 pub(crate) const PACE: Pace = Pace {
     patience: Duration::from_secs(1),
     respect: Duration::from_secs(3),
     question: Duration::from_secs(5),
 };
 
-/// Number of times that each server is asked: a packet may be lost, a server may fail once (resolv.conf(5), `attempts`).
+/// Number of attempts per server, because a packet may be lost or a server may fail once (resolv.conf(5), `attempts`).
 const ROUNDS: usize = 2;
 
-/// Times of a question.
+/// The timeouts for one DNS query.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pace {
-    /// Silence after which the next server is asked as well, while the first may still answer.
+    /// How long to wait for a server before also querying the next one. The first may still reply.
     pub(crate) patience: Duration,
-    /// Time for which a server that says that there is nothing waits for those before it, which are silent and may know
-    /// better.
+    /// How long to hold a negative answer, measured from the start of the query, while name servers earlier in the list
+    /// have not replied. They may still return records.
     pub(crate) respect: Duration,
-    /// Time for the question, over all servers.
+    /// Overall timeout for the query, across all servers.
     pub(crate) question: Duration,
 }
 
-/// The servers, and what is known of them.
+/// The name servers for one poll, with what has been learnt about their behaviour.
 pub(crate) struct Servers {
     network: Arc<dyn Network>,
     transport: Transport,
@@ -60,37 +60,37 @@ pub(crate) struct Servers {
 /// A name server.
 struct Server {
     addr: SocketAddr,
-    /// Set once it has answered a plain question after one with EDNS that it did not understand, or did not hear.
+    /// Set once the server has answered a plain query after rejecting or ignoring one with EDNS.
     is_plain: AtomicBool,
-    /// Set while it has not answered in time, so that other questions go to the others first.
+    /// Set while the server has failed to respond in time, so that later queries try the other servers first.
     is_silent: AtomicBool,
 }
 
-/// One question to one server.
+/// The result of sending one query to one server.
 struct Asked {
-    /// Position of the server in the order of the question.
+    /// The server's index in the order used for this query.
     position: usize,
-    /// Its word, or the complaint about it.
+    /// The server's classified response, or an error message.
     outcome: Result<Verdict, String>,
 }
 
-/// The course of one question over all servers.
+/// The progress of one query across all name servers.
 ///
-/// Servers stand for their position in the order of the question.
+/// Servers are identified by their index in the order used for this query.
 #[derive(Default)]
 struct Course {
-    /// The first server that says that there is nothing, and its word.
+    /// The earliest server in the order that gave a negative answer, and the kind of that answer.
     absent: Option<(usize, Absence)>,
-    /// Set once a server had nothing to say.
+    /// Set once any server has returned an empty, inconclusive response.
     any_empty: bool,
-    /// The last complaint about each server.
+    /// The latest error message for each server.
     complaints: BTreeMap<usize, String>,
-    /// Servers whose answers are awaited, each as often as it was asked.
+    /// The servers with outstanding requests, listed once per request.
     awaited: Vec<usize>,
 }
 
 impl Servers {
-    /// Makes the list of servers, none of which has been asked yet.
+    /// Creates the server list, with no history for any server.
     pub(crate) fn new(
         network: Arc<dyn Network>,
         transport: Transport,
@@ -105,10 +105,10 @@ impl Servers {
         Self { network, transport, pace, servers: servers.collect() }
     }
 
-    /// Asks for the records of a name until a server has an answer.
+    /// Queries the servers for the records of a name until one gives a conclusive answer.
     ///
     /// # Errors
-    /// A sentence that names each server and its fault.
+    /// Returns a message that names each server and how it failed.
     pub(crate) async fn ask(&self, name: &Name, kind: RecordType) -> Result<Answer, String> {
         let mut order: Vec<&Server> = self.servers.iter().collect();
         order.sort_by_key(|server| server.is_silent.load(Ordering::Relaxed));
@@ -125,7 +125,7 @@ impl Servers {
         Err(format!("no name server answers for {name}: {}", said.collect::<Vec<_>>().join(", ")))
     }
 
-    /// Asks server after server; `None` when none has records.
+    /// Queries the servers in order, with overlapping requests. Returns `None` if no server has records.
     async fn race(
         &self,
         order: &[&Server],
@@ -138,7 +138,7 @@ impl Servers {
         let mut under_way = FuturesUnordered::new();
         let mut respect = pin!(sleep(self.pace.respect));
         while !course.is_settled() {
-            // Behind a server that says that there is nothing, nobody is asked.
+            // Do not query servers that come after one that gave a negative answer.
             let next = turns.find(|(_, position)| course.absent.is_none_or(|(first, _)| *position < first));
             if let Some((round, position)) = next {
                 course.awaited.push(position);
@@ -176,8 +176,8 @@ impl Servers {
         Asked { position, outcome: outcome.map(|message| weigh(&message, name, kind)) }
     }
 
-    /// Asks one server: with EDNS in the first round, plainly if it does not understand that, or is silent; and by TCP if its
-    /// answer does not fit into a datagram.
+    /// Queries one server. Uses EDNS in the first round, and falls back to a plain query if the server rejects or
+    /// ignores that. Retries over TCP if the response is truncated.
     async fn exchange(
         &self,
         server: &Server,
@@ -208,7 +208,7 @@ impl Servers {
 }
 
 impl Course {
-    /// Takes in what a server said; gives its answer if that settles the question.
+    /// Records one server's result, and returns its answer if that completes the query.
     fn note(&mut self, Asked { position: server, outcome }: Asked) -> Option<Answer> {
         if let Some(position) = self.awaited.iter().position(|awaited| *awaited == server) {
             self.awaited.swap_remove(position);
@@ -232,13 +232,13 @@ impl Course {
         None
     }
 
-    /// Tests whether a server said that there is nothing, and no server before it can still say otherwise.
+    /// Returns true if a server gave a negative answer and no earlier server can still contradict it.
     fn is_settled(&self) -> bool {
         self.absent.is_some_and(|(position, _)| self.awaited.iter().all(|server| *server >= position))
     }
 
-    /// The answer when nobody has records. The servers may be silent or fail; one with nothing to say is believed only if
-    /// all of them say nothing.
+    /// Returns the negative answer, if there is one, after no server has returned records. Empty responses count as a
+    /// negative answer only if every server gave one, rather than failing or timing out.
     fn answer(&self) -> Option<Answer> {
         if let Some((_, absence)) = self.absent {
             return Some(Answer::Absent(absence));
@@ -249,7 +249,7 @@ impl Course {
     }
 }
 
-/// The fault of a server that could not be asked.
+/// Describes an I/O error from querying a server.
 fn complaint(error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::ConnectionRefused {
         return "is no name server: the port is closed".to_owned();
@@ -257,13 +257,13 @@ fn complaint(error: &io::Error) -> String {
     format!("cannot be asked: {error}")
 }
 
-/// Tests whether a server did not understand a question (RFC 6891, 7).
+/// Returns true if the response shows that the server did not understand the query (RFC 6891, 7).
 fn is_lost_on(message: &Message) -> bool {
     use ResponseCode::{BADSIG, BADVERS, FormErr, NotImp};
     matches!(message.metadata.response_code, FormErr | NotImp | BADVERS | BADSIG)
 }
 
-/// The name of a code, as name servers and their tools write it.
+/// Returns the conventional name of a DNS response code, as name servers and their tools print it.
 #[expect(clippy::wildcard_enum_match_arm, reason = "names that hickory spells as others do")]
 fn code_name(code: ResponseCode) -> String {
     match code {
@@ -275,7 +275,7 @@ fn code_name(code: ResponseCode) -> String {
     }
 }
 
-/// A server as its configuration names it: without the usual port.
+/// Formats a name server's address as in its configuration, omitting the default port.
 fn shown(addr: SocketAddr) -> String {
     if addr.port() == DNS_PORT { addr.ip().to_string() } else { addr.to_string() }
 }

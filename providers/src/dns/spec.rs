@@ -1,4 +1,4 @@
-//! The keys of `provider=dns`, and a query made of their values.
+//! Defines the keys of `provider=dns`, and parses their values into a query.
 
 use std::{net::IpAddr, num::NonZeroU16};
 
@@ -15,39 +15,39 @@ use crate::{
 /// The provider's name, as in `provider=NAME`.
 pub(crate) const NAME: &str = "dns";
 
-/// The keys, explained in the README.
+/// The accepted keys, documented in the README.
 pub(crate) const SCHEMA: Schema =
     Schema { provider: NAME, keys: &["name", "port", "resolver", "search"], secrets: &[] };
 
-/// The values of a spec, checked.
+/// The validated values of a DNS spec.
 #[derive(Clone)]
 pub(crate) struct Records {
     /// The records that list the seeds.
     pub(crate) query: Query,
-    /// The name server to ask; `None`: those of the system.
+    /// The name server to query; `None` for the system's name servers.
     pub(crate) resolver: Option<Address>,
-    /// The reading of the name.
+    /// Whether the search list applies to the name.
     pub(crate) reading: Reading,
 }
 
-/// Records that list seeds: their kind and their name.
+/// The type and name of the DNS records that list the seeds.
 #[derive(Clone)]
 pub(crate) enum Query {
     /// SRV records, which name hosts and ports.
     Service(Name),
-    /// A and AAAA records, which have no port; `None` is the gossip port.
+    /// A and AAAA records, and the port to use with them; `None` for the gossip port.
     Hosts(Name, Option<NonZeroU16>),
 }
 
 impl Query {
-    /// The name.
+    /// Returns the name to query.
     pub(crate) fn name(&self) -> &Name {
         match self {
             Self::Service(name) | Self::Hosts(name, _) => name,
         }
     }
 
-    /// Records of the same kind, of another name.
+    /// Returns a query of the same type for another name.
     pub(crate) fn at(&self, name: Name) -> Self {
         match self {
             Self::Service(_) => Self::Service(name),
@@ -56,19 +56,19 @@ impl Query {
     }
 }
 
-/// The reading of a name.
+/// How a DNS name is interpreted with respect to the search list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reading {
-    /// It ends with a dot: it is complete.
+    /// The name ends with a dot, so it is fully qualified.
     Complete,
-    /// It is taken for complete; whoever wrote it may have thought of a search list.
+    /// The name is treated as fully qualified, although the user may have expected the search list to apply.
     AsItStands,
-    /// The search list of the system is tried, as the C library does.
+    /// The system's search list is applied, as in the C library.
     Search,
 }
 
 impl Records {
-    /// Reads and checks the values.
+    /// Parses and validates the values of a spec.
     pub(crate) fn read(mut keys: Keys) -> Result<Self, SpecError> {
         let text = keys.take_required("name", "name=_gossip._udp.example.com, or name=HOST port=PORT")?;
         if text.parse::<IpAddr>().is_ok() {
@@ -107,7 +107,7 @@ fn reading(keys: &mut Keys, name: &str) -> Result<Reading, SpecError> {
     }
 }
 
-/// Tests for `_SERVICE._PROTOCOL.DOMAIN` (RFC 2782).
+/// Returns true if `name` has the SRV form `_SERVICE._PROTOCOL.DOMAIN` (RFC 2782).
 fn is_service(name: &str) -> bool {
     let mut labels = name.split('.');
     [labels.next(), labels.next()].iter().all(|label| label.is_some_and(|label| label.starts_with('_')))

@@ -1,4 +1,4 @@
-//! The keys that a provider takes, and the values given for them in a spec.
+//! Checks a spec's keys against those that the provider accepts, and gives access to their values.
 
 use std::collections::BTreeMap;
 #[cfg(any(feature = "aws", feature = "dns", feature = "exec", feature = "file"))]
@@ -9,19 +9,19 @@ use super::{error::SpecError, pairs::Pair};
 use crate::address::parse_port;
 use crate::nearest::nearest;
 
-/// The keys that a provider takes.
+/// The keys that a provider accepts.
 pub(crate) struct Schema {
     /// The provider's name, as in `provider=NAME`.
     pub(crate) provider: &'static str,
-    /// The keys; a `KEY` at the end of one stands for any name.
+    /// The accepted keys. A trailing `KEY`, as in `tag.KEY`, matches any suffix.
     pub(crate) keys: &'static [&'static str],
     /// Secret keys, whose values are never shown; also listed in `keys`.
     pub(crate) secrets: &'static [&'static str],
 }
 
-/// The pairs of a spec but for `provider`, every key of which the provider takes.
+/// The key-value pairs of a spec, except `provider`. Every key is one that the provider accepts.
 ///
-/// The provider takes each value out by its key, and reports a bad one by the errors made here.
+/// The provider removes each value by its key, and uses this type's methods to build errors for invalid values.
 pub(crate) struct Keys {
     provider: &'static str,
     values: BTreeMap<String, String>,
@@ -48,7 +48,7 @@ impl Keys {
         Ok(Self { provider: schema.provider, values })
     }
 
-    /// Makes the error for a value; `remedy` completes "`VALUE` ".
+    /// Builds the error for an invalid value. `remedy` follows the value in the message.
     pub(crate) fn bad_value(&self, key: &'static str, value: &str, remedy: impl ToString) -> SpecError {
         SpecError::BadValue {
             provider: self.provider,
@@ -58,23 +58,23 @@ impl Keys {
         }
     }
 
-    /// Makes the error for keys that do not go together.
+    /// Builds the error for an invalid combination of keys.
     pub(crate) fn conflict(&self, problem: impl ToString) -> SpecError {
         SpecError::Conflict { provider: self.provider, problem: problem.to_string() }
     }
 
-    /// Takes a value that may be empty.
+    /// Removes and returns a key's value, even if it is empty.
     pub(crate) fn take(&mut self, key: &str) -> Option<String> {
         self.values.remove(key)
     }
 
-    /// Takes a value, if the key is given. An empty one counts as left out: templates write such for what is not set, and
-    /// go-discover reads it so.
+    /// Removes and returns a key's value, treating an empty value as missing. Templates produce empty values for unset
+    /// options, and go-discover treats them the same way.
     pub(crate) fn take_optional(&mut self, key: &'static str) -> Option<String> {
         self.take(key).filter(|value| !value.is_empty())
     }
 
-    /// Takes a value that must be given; `example` is a pair with this key, for the error.
+    /// Removes and returns a required value. `example` is a sample `key=value` pair for the error message.
     pub(crate) fn take_required(
         &mut self,
         key: &'static str,
@@ -84,7 +84,7 @@ impl Keys {
         self.take_optional(key).ok_or(SpecError::MissingKey { provider, key, example })
     }
 
-    /// Takes the value of `port`.
+    /// Removes and parses the value of `port`.
     #[cfg(any(feature = "aws", feature = "dns", feature = "exec", feature = "file"))]
     pub(crate) fn take_port(&mut self) -> Result<Option<NonZeroU16>, SpecError> {
         let Some(text) = self.take_optional("port") else {
@@ -93,7 +93,7 @@ impl Keys {
         parse_port(&text).map(Some).map_err(|e| self.bad_value("port", &text, e))
     }
 
-    /// Takes every pair whose key begins with `prefix`, which is cut off.
+    /// Removes and returns every pair whose key begins with `prefix`, with the prefix stripped.
     #[cfg(feature = "aws")]
     pub(crate) fn take_prefixed(&mut self, prefix: &str) -> BTreeMap<String, String> {
         self.values

@@ -1,8 +1,8 @@
-//! The grammar of a spec: text to `key=value` pairs and back.
+//! Parses a spec into `key=value` pairs, and prints pairs back as text.
 //!
-//! A superset of HashiCorp go-discover's: every string that go-discover accepts gives the same pairs here, except one
-//! that begins a key or a value with a single quote, which is a quote here and a letter there. Any blank separates
-//! pairs, not only a space.
+//! The grammar is a superset of HashiCorp go-discover's. Every string that go-discover accepts gives the same pairs
+//! here, unless a key or value begins with a single quote, which starts a quoted string here but is an ordinary
+//! character there. Any whitespace separates pairs, not only a space.
 
 use std::{collections::BTreeSet, fmt, iter::Peekable, str::CharIndices};
 
@@ -21,28 +21,28 @@ impl fmt::Debug for Pair {
     }
 }
 
-/// A fault in the grammar of a spec. The sentence names keys, never a value, which may be a secret.
+/// A syntax error in a spec. The message may name keys but never a value, which may be a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GrammarFault {
-    /// A word that another word or the end follows, in place of an `=`.
+    /// A word is followed by another word or the end of the text, instead of `=`.
     #[error("a word without `=`: write KEY=VALUE, and quote a value that has blanks in it: KEY=\"a b\"")]
     MissingEquals,
     /// An `=` with nothing before it.
     #[error("`=` without a key before it: write KEY=VALUE")]
     MissingKey,
-    /// An `=` with nothing behind it.
+    /// An `=` with no value after it.
     #[error("`{key}` has no value: write {key}=VALUE, or {key}=\"\" for an empty one")]
     MissingValue {
         /// The key.
         key: String,
     },
-    /// An `=` within a bare value.
+    /// An `=` inside an unquoted value.
     #[error("the value of `{key}` has a `=` in it: quote it: {key}=\"VALUE\"")]
     EqualsInValue {
         /// The key.
         key: String,
     },
-    /// A key that has been given before.
+    /// A key that appears more than once.
     #[error("`{key}` is given twice: keep one of them")]
     DuplicateKey {
         /// The key.
@@ -54,25 +54,25 @@ pub enum GrammarFault {
         /// The quote, `"` or `'`.
         quote: char,
     },
-    /// An escape sequence that the end of the text cuts off.
+    /// An escape sequence that is cut off by the end of the text.
     #[error("the text ends within an escape sequence: write \\\\ for a backslash")]
     UnterminatedEscape,
-    /// An escape sequence without a meaning.
+    /// An unrecognised escape sequence.
     #[error(
         "unknown escape sequence: use \\\" \\\\ \\n \\r \\t \\xNN \\uNNNN, or \\\\ for a backslash, or single quotes, in which nothing is escaped"
     )]
     UnknownEscape,
-    /// `\xNN` sequences that together are no UTF-8.
+    /// `\xNN` sequences that do not form valid UTF-8.
     #[error("the escape sequences in this text do not make UTF-8: use \\uNNNN")]
     NotText,
 }
 
-/// A fault and the place where it begins.
+/// A syntax error and its position.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct FaultAt {
-    /// Column in characters from the start of the spec, the first being 1.
+    /// The column, in characters from the start of the spec, starting at 1.
     pub(crate) column: usize,
-    /// The fault.
+    /// The syntax error.
     pub(crate) fault: GrammarFault,
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Pair>, FaultAt> {
     Ok(pairs)
 }
 
-/// Prints a pair so that [`parse`] gives it back.
+/// Prints a pair, quoted as needed so that [`parse`] reads it back unchanged.
 pub(crate) fn print(f: &mut impl fmt::Write, key: &str, value: &str) -> fmt::Result {
     print_word(f, key)?;
     f.write_char('=')?;
@@ -139,13 +139,14 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Skips blanks, and returns the position and character behind them without taking it.
+    /// Skips whitespace, and returns the next character and its position without consuming it.
     fn skip_blanks(&mut self) -> Option<(usize, char)> {
         while self.chars.next_if(|(_, c)| c.is_whitespace()).is_some() {}
         self.chars.peek().copied()
     }
 
-    /// Reads a key or a value, quoted or bare. A quote within a bare word is a letter, as it is for go-discover.
+    /// Reads a quoted or unquoted key or value. As in go-discover, a quote inside an unquoted word is an ordinary
+    /// character.
     fn read_word(&mut self) -> Result<String, FaultAt> {
         if let Some((start, _)) = self.chars.next_if(|(_, c)| *c == '"') {
             return self.read_double_quoted(start);
@@ -212,7 +213,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Reads `count` digits after `first`, which make a byte.
+    /// Reads `count` more digits after the digit `first`, and returns the byte that they encode.
     fn read_byte(&mut self, start: usize, first: u32, count: usize, radix: u32) -> Result<u8, FaultAt> {
         let number = self.read_digits(start, first, count, radix)?;
         u8::try_from(number).map_err(|_| self.at(start, GrammarFault::UnknownEscape))
@@ -234,7 +235,7 @@ impl Reader<'_> {
         Ok(number)
     }
 
-    /// Makes the error for a fault that begins at this byte.
+    /// Builds the error for a fault that begins at this byte offset.
     fn at(&self, byte: usize, fault: GrammarFault) -> FaultAt {
         FaultAt { column: self.text[..byte].chars().count() + 1, fault }
     }
@@ -248,7 +249,7 @@ mod tests {
 
     use super::*;
 
-    /// Pairs, or column and sentence: all that the parser says.
+    /// Returns the parsed pairs, or the error's column and message.
     fn outcome(text: &str) -> Result<Vec<(String, String)>, String> {
         parse(text)
             .map(|pairs| pairs.into_iter().map(|p| (p.key, p.value)).collect())

@@ -1,4 +1,4 @@
-//! Name servers of every behaviour, alone and in each other's company.
+//! Tests failover with simulated name servers of various behaviours, alone and in combination.
 
 use std::sync::atomic::AtomicUsize;
 
@@ -14,27 +14,27 @@ use hickory_resolver::proto::{
 
 use super::*;
 
-/// The behaviour of a server.
+/// The behaviour of a simulated name server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Play {
     Good,
-    /// Good, after this many thousandths of a second.
+    /// Answers correctly after this many milliseconds.
     Slow(u64),
-    /// Good from the second question on; the first is lost.
+    /// Drops the first query, and answers correctly from then on.
     Second,
     Code(ResponseCode),
     NoData,
-    /// No answer, no error, no authority and no recursion.
+    /// Returns an empty response without an error, authority records or recursion.
     Lame,
     Silent,
     Closed,
-    /// Cuts its answer short, and refuses TCP.
+    /// Truncates its UDP response, and refuses TCP connections.
     Cut,
-    /// Answers that are cut short by UDP, and whole by TCP.
+    /// Truncates its UDP response, and answers in full over TCP.
     CutUdp,
-    /// Good, but this is its answer to EDNS.
+    /// Answers plain queries correctly, but returns this code for EDNS queries.
     EdnsCode(ResponseCode),
-    /// Good, but silent to EDNS.
+    /// Answers plain queries correctly, but ignores EDNS queries.
     EdnsSilent,
 }
 
@@ -95,13 +95,13 @@ impl Network for Played {
 }
 
 impl Played {
-    /// Number of questions to each server.
+    /// Returns the number of queries sent to each server.
     fn asked(&self) -> Vec<usize> {
         self.asked.iter().map(|asked| asked.load(Ordering::Relaxed)).collect()
     }
 }
 
-/// Servers of these behaviours, five times as fast as name servers are asked.
+/// Creates simulated servers with these behaviours, and timeouts five times shorter than in production.
 fn servers(plays: &[Play]) -> (Servers, Arc<Played>) {
     let asked = plays.iter().map(|_| AtomicUsize::new(0)).collect();
     let network = Arc::new(Played { plays: plays.to_vec(), asked });
@@ -120,7 +120,8 @@ async fn ask(plays: &[Play]) -> (Result<Answer, String>, Vec<usize>) {
     (answer, network.asked())
 }
 
-/// A table in which the C library finds the name, or finds it later: resolv.conf(5), several name servers.
+/// Checks that the name resolves in each of these server combinations, in which the C library would also resolve it,
+/// possibly later (resolv.conf(5), multiple name servers).
 #[tokio::test]
 async fn a_good_server_is_found_behind_and_before_bad_ones() {
     use Play::{Closed, Code, Cut, CutUdp, EdnsCode, EdnsSilent, Good, Lame, NoData, Second, Silent, Slow};
@@ -147,7 +148,8 @@ async fn a_good_server_is_found_behind_and_before_bad_ones() {
         &[Slow(2), Code(NXDomain)],
         &[Slow(60), Code(NXDomain)],
         &[Slow(60), NoData],
-        // Slower than the patience with it: the next server is asked, and its word does not stand over the first's.
+        // The first server is slow enough for the next to be queried, but the second's answer must not override the
+        // first's.
         &[Slow(300), Code(NXDomain)],
         &[Slow(300), fail],
         &[Slow(300)],
@@ -184,7 +186,7 @@ async fn servers_are_asked_in_their_order_and_no_more_than_needed() {
     }
 }
 
-/// A poll asks many questions: the first shows who is silent, and the others do not wait for it.
+/// Checks that once the first query of a poll has found a server unresponsive, later queries do not wait for it.
 #[tokio::test]
 async fn a_silent_server_is_asked_last_from_then_on() {
     let (servers, network) = servers(&[Play::Silent, Play::Good]);
