@@ -1,5 +1,5 @@
-//! Servers beside agents: one [`Driver`] a kind knows what its server announces, what lies in its data directory, and how to ask
-//! it while it runs.
+//! Provides a [`Driver`] for each kind of server. A driver knows which endpoints its server advertises, what its data
+//! directory contains, and how to query it while it runs.
 
 mod belonging;
 mod chronik;

@@ -1,4 +1,4 @@
-//! The cluster of which a server's data is: that of the agent, or another one.
+//! Determines whether a server's data belongs to the agent's cluster or to another one.
 
 use super::driver::{Driver, Identity};
 use crate::{
@@ -7,19 +7,20 @@ use crate::{
     node::ClusterName,
 };
 
-/// The cluster of which a server is, as far as its own identity proves it.
+/// The cluster that a server belongs to, as far as the server's own identity proves it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Belonging {
-    /// The one that is known here.
+    /// The server belongs to the cluster that this agent knows.
     Same(ClusterId),
-    /// Another one, under the id by which agents would adopt it.
+    /// The server belongs to another cluster, which agents would adopt under this id.
     Other(ClusterId),
-    /// Not proven: none is known here, or its identity does not follow from what is known.
+    /// Undetermined: the agent knows no cluster, or cannot derive the expected server identity from the one that it
+    /// knows.
     Open,
 }
 
 impl Belonging {
-    /// The cluster of a server of this identity, where `cluster` is the one that is known.
+    /// Determines the cluster of a server with this identity. `cluster` is the cluster that the agent knows, if any.
     pub fn of(
         driver: &dyn Driver,
         name: &ClusterName,
@@ -40,7 +41,7 @@ impl Belonging {
         }
     }
 
-    /// The cluster, where it is proven.
+    /// Returns the cluster id, if the server's identity proves it.
     pub fn proven(self) -> Option<ClusterId> {
         match self {
             Self::Same(id) | Self::Other(id) => Some(id),
@@ -49,7 +50,8 @@ impl Belonging {
     }
 }
 
-/// The id under which a cluster is adopted that is older than its agents, and whose servers say of which group they are.
+/// Returns the id under which agents adopt a cluster that predates them, derived from the servers' own name for that
+/// cluster.
 pub fn adopted(driver: &dyn Driver, name: &ClusterName, identity: &Identity) -> ClusterId {
     ClusterId::adopted_group(name, driver.kind().word(), &identity.group)
 }

@@ -294,7 +294,7 @@ async fn connect(addr: &str) -> io::Result<()> {
     timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await?.map(drop)
 }
 
-/// Chronik reports only the node id of a member.
+/// Builds a member entry from its node id, which is all that Chronik reports about a member.
 fn member(number: u16) -> ServerMember {
     ServerMember {
         member: number.to_string(),
@@ -321,12 +321,12 @@ impl Driver for Chronik {
         Err(DataError { path: place.dir.clone(), problem })
     }
 
-    /// Chronik has no name for its cluster.
+    /// Returns a single empty name, because Chronik has no name for its cluster.
     fn founded_as(&self, _: &Founding) -> Vec<String> {
         vec![String::new()]
     }
 
-    /// The API port and the API key.
+    /// Returns the API port and the API key as template values.
     fn values(&self) -> Result<Vec<(&'static str, String)>, AskError> {
         let key = self.client.secret().map_err(|fault| self.client.fault("", fault))?;
         let port = ("api_port", self.client.url().port.to_string());

@@ -1,4 +1,4 @@
-//! A driver: everything that the agent knows of one kind of server.
+//! Defines the driver interface, through which the agent inspects, queries and reconfigures one kind of server.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,39 +21,45 @@ use crate::{
     node::Endpoints,
 };
 
-/// One kind of server, beside one agent.
+/// The agent's interface to its local server. There is one implementation for each kind of server.
 pub trait Driver: fmt::Debug + Send + Sync {
-    /// The kind.
+    /// Returns the kind of server that this driver handles.
     fn kind(&self) -> Kind;
 
-    /// The place at which the server is asked: a URL or a directory.
+    /// Returns where the server is queried: a URL, or the hooks directory.
     fn place(&self) -> String;
 
-    /// Looks into a data directory: whose data it holds; `None` if it is blank, as the server itself would judge. Reads only.
+    /// Reads the server's identity from a data directory, without modifying it. Returns `None` if the server itself
+    /// would consider the directory to have no data.
     ///
     /// # Errors
-    /// There is data, and it does not say whose it is.
+    /// Fails if there is data but it does not identify its server.
     fn look(&self, place: &DataPlace) -> Result<Option<Identity>, DataError>;
 
-    /// The directory that such a server fills or replaces before it takes part, and leaves alone until then.
+    /// Returns the directory that the server writes or replaces just before it first takes part in a cluster, and
+    /// leaves untouched until then.
     fn first_filled(&self, place: &DataPlace) -> PathBuf {
         place.dir.clone()
     }
 
-    /// The index of the last entry in the log of a data directory, by which one from a backup is known; `None` where the data does not say.
+    /// Returns the index of the last log entry in a data directory, which is used to detect a restore from backup;
+    /// `None` if the data does not record it.
     ///
     /// # Errors
-    /// The log does not read.
+    /// Fails if the log cannot be read.
     fn last_entry(&self, _: &DataPlace) -> Result<Option<u64>, DataError> {
         Ok(None)
     }
 
-    /// Files of a server that holds data, with what they should hold so that it comes up where its agent, and finds the others where
-    /// theirs announce them now: `voters` are their endpoints by their numbers, `configuration` the files that it was given. None
-    /// where a server is told so at each start.
+    /// Returns the files of an already initialised server that need updated member addresses, each with its new
+    /// contents. The server then listens on the address that its agent now advertises, and finds the other members at
+    /// theirs.
+    ///
+    /// `voters` maps member numbers to their current endpoints, and `configuration` lists the server's configuration
+    /// files. The result is empty for servers that are given the addresses on every start.
     ///
     /// # Errors
-    /// They do not read.
+    /// Fails if the files cannot be read.
     fn readdressed(
         &self,
         _configuration: &[PathBuf],
@@ -62,25 +68,26 @@ pub trait Driver: fmt::Debug + Send + Sync {
         Ok(Vec::new())
     }
 
-    /// The names that this kind of server gives to the group of a founding, in each way in which the founders' addresses may be
-    /// written; none if such a server has no name for it that follows from the founding.
+    /// Returns the cluster names that this kind of server would derive from the initial configuration, one for each way
+    /// of writing the founders' addresses. The list is empty if the name cannot be derived.
     fn founded_as(&self, founding: &Founding) -> Vec<String>;
 
-    /// Values that the template of such a server needs beside the decision.
+    /// Returns the extra values that the server's configuration template needs in addition to the bootstrap decision.
     ///
     /// # Errors
-    /// The file of `--server-secret-file` is of no use.
+    /// Fails if the file given by `--server-secret-file` is unusable.
     fn values(&self) -> Result<Vec<(&'static str, String)>, AskError> {
         Ok(Vec::new())
     }
 
-    /// Names what a server without data lacks before it may start beside these others, which are there already, at this time in
-    /// milliseconds since 1970; `None` if nothing. Ends within two seconds.
+    /// Returns the reason why a server without data must not start yet; `None` if it may start. The arguments are the
+    /// endpoints of the servers that should already be running, and the current Unix time in milliseconds. Returns
+    /// within two seconds.
     fn lacks<'a>(&'a self, _: &'a [Endpoints], _: u64) -> Lack<'a> {
         Box::pin(std::future::ready(None))
     }
 
-    /// Asks the server. Ends within four seconds, and holds a bounded answer.
+    /// Polls the local server for its state. Returns within four seconds, and limits the size of the response.
     fn ask(&self) -> Ask<'_>;
 
     /// Like [`Self::ask`], given the server ids that the agents have reported. For servers that cannot always name their cluster.
@@ -88,26 +95,30 @@ pub trait Driver: fmt::Debug + Send + Sync {
         self.ask()
     }
 
-    /// The agent's user at such a server, as the server's configuration has to name it; `None` where it needs none.
+    /// Returns the user name that the agent logs in with, which the server's configuration must list; `None` if no such
+    /// user is needed.
     fn user(&self) -> Option<String> {
         None
     }
 
-    /// Gives members of an answer the names that agents know them by, where the server has another name for them.
+    /// Renames the members in a poll result to the names that agents know them by, if the server reports them under
+    /// other names.
     fn recognise(&self, _: &mut Answer, _: &mut dyn Iterator<Item = &ServerId>) {}
 
-    /// The abilities of such servers where members come and go; `None` where nothing here can change the list.
+    /// Returns which membership changes this kind of server supports; `None` if the driver cannot change the
+    /// membership.
     fn ability(&self) -> Option<admission::Kind> {
         None
     }
 
-    /// Has the server that runs go on as the only member, with the data that it has. Ends within six seconds.
+    /// Makes the running server continue as the only member, keeping its data, to recover from quorum loss. Returns
+    /// within six seconds.
     fn go_alone(&self) -> Changing<'_> {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// The members of an answer that run, by the names that they have in it, as they are seen from this host at this moment; the
-    /// server's own word unless the agent looks itself. Ends within two seconds.
+    /// Returns the ids of the members in `answer` that are currently up, as seen from this host. By default this relies
+    /// on what the server reported; a driver may probe the members itself. Returns within two seconds.
     fn sight<'a>(&'a self, answer: &'a Answer) -> Sight<'a> {
         let up = answer.members.iter().filter(|member| member.is_up == Some(true));
         Box::pin(std::future::ready(up.map(|member| member.member.clone()).collect()))
@@ -140,79 +151,80 @@ pub trait Driver: fmt::Debug + Send + Sync {
         None
     }
 
-    /// Makes one change of the members, at the server beside the agent, which leads; where the answer that it follows from had a
-    /// version of the list, on the condition that this is the version still. Ends within six seconds.
+    /// Applies one membership change through the local server, which must be the leader. If `on_version` is set, the
+    /// change is applied only if the cluster configuration still has that version. Returns within six seconds.
     fn change<'a>(&'a self, change: &'a MemberChange, on_version: Option<u64>) -> Changing<'a>;
 }
 
-/// Time for one answer of a server, with all the questions that it takes. A server on the same host answers within
-/// milliseconds; one that waits for its disk may take a second.
+/// Timeout for one poll of the local server, including all its requests. A local server responds within milliseconds,
+/// or up to a second if it is waiting for its disk.
 pub(super) const ASK_WITHIN: Duration = Duration::from_secs(4);
 
-/// Time for the look at all members, side by side: one on a host that is gone gives no answer at all.
+/// Timeout for probing all members concurrently. A member whose host is down never responds.
 pub(super) const SIGHT_WITHIN: Duration = Duration::from_millis(1_500);
-/// Time for one change: etcd gives up by itself after seven seconds, and the others are waited for no longer than it takes them to
-/// elect a new leader.
+/// Timeout for one membership change. etcd gives up on its own after seven seconds; other servers are given only as
+/// long as they need to elect a new leader.
 pub(super) const CHANGE_WITHIN: Duration = Duration::from_secs(5);
 
-/// An answer that is awaited.
+/// A future that resolves to the result of polling the local server.
 pub type Ask<'a> = BoxFuture<'a, Result<Answer, AskError>>;
 
-/// The members that run, by the server's names for them.
+/// A future that resolves to the ids of the members that are up.
 pub type Sight<'a> = BoxFuture<'a, BTreeSet<String>>;
 
-/// The sentence that says what is lacking.
+/// A future that resolves to the reason, if any, why a server must not start yet.
 pub type Lack<'a> = BoxFuture<'a, Option<String>>;
 
-/// A change under way.
+/// A future that completes when a change to the server has succeeded or failed.
 pub type Changing<'a> = BoxFuture<'a, Result<(), AskError>>;
 
-/// One change of a server's members.
+/// A single change to the membership of the server's cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberChange {
-    /// Takes a server in, which is started after that.
+    /// Adds a new member. The joining server is started afterwards.
     Admit {
-        /// Its name for people.
+        /// The joining server's human-readable name.
         name: String,
-        /// Its address for other members, `HOST:PORT`.
+        /// The joining server's peer address, `HOST:PORT`.
         address: String,
-        /// All addresses that its agent announces.
+        /// All endpoints that the joining server's agent advertises.
         endpoints: Endpoints,
-        /// Its number, where the members have some.
+        /// The joining server's numeric id, if this kind of server uses them.
         number: Option<u16>,
-        /// True if it votes at once; never where there are learners.
+        /// True if the member joins directly as a voter. Always false for servers that support learners.
         votes: bool,
     },
-    /// Gives a member its vote.
+    /// Promotes a learner to a voter.
     Promote {
-        /// The server's name for it.
+        /// The server's id for the member to promote.
         member: String,
     },
-    /// Takes a member off the list.
+    /// Removes a member from the cluster configuration.
     Remove {
-        /// The server's name for it.
+        /// The server's id for the member to remove.
         member: String,
-        /// Other members that are gone: they may go with it, where a server can forget only all that are down.
+        /// Other failed members, which may be removed as well if the server can only forget all down members at once.
         gone: BTreeSet<String>,
     },
-    /// Takes a voter off the list and gives another member its vote, at once; only where a server can do that.
+    /// Atomically removes a voter and promotes a learner. Only some servers support this.
     Swap {
-        /// The server's name for the voter that goes.
+        /// The server's id for the voter to remove.
         leaving: String,
-        /// That for the member that gets a vote.
+        /// The server's id for the learner to promote.
         member: String,
     },
-    /// Gives a member another address.
+    /// Changes a member's peer address.
     Move {
-        /// The server's name for it.
+        /// The server's id for the member to update.
         member: String,
-        /// Its address for other members, `HOST:PORT`.
+        /// The new peer address, `HOST:PORT`.
         address: String,
     },
 }
 
 impl MemberChange {
-    /// The member to take off the list, and those that may go with it: the one change to make where every server takes its place itself.
+    /// Returns the member to remove and the failed members that may be removed with it. Fails for any other change:
+    /// servers that join automatically need only removals.
     pub(super) fn removed(&self) -> Result<(&str, &BTreeSet<String>), Fault> {
         match self {
             Self::Remove { member, gone } => Ok((member, gone)),
@@ -223,95 +235,97 @@ impl MemberChange {
     }
 }
 
-/// The identity of a server as its data has it: it is lost with the data.
+/// A server's identity as recorded in its data. It is lost if the data is lost.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Identity {
-    /// The group, by the server's own name for it.
+    /// The server's own name or id for its cluster.
     pub group: String,
-    /// The member of that group that this server is.
+    /// This server's member id within that cluster.
     pub member: String,
 }
 
 impl Identity {
-    /// The id under which the agent knows a server of this identity.
+    /// Returns the id by which agents know a server with this identity.
     pub fn server_id(&self, kind: Kind) -> Option<ServerId> {
         member_id(kind, &self.group, &self.member)
     }
 }
 
-/// The id under which agents know a member of a group.
+/// Builds the id by which agents know a member of a server's cluster.
 fn member_id(kind: Kind, group: &str, member: &str) -> Option<ServerId> {
     let is_named = kind.facts().is_named_by_exec;
     let id = if is_named { member.to_owned() } else { format!("{}:{group}/{member}", kind.word()) };
     id.try_into().ok()
 }
 
-/// Places at which the data of a server lies.
+/// The directories that hold a server's data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataPlace {
     /// The data directory.
     pub dir: PathBuf,
-    /// The directory of its log, where that is another one.
+    /// The directory of the server's write-ahead log, if it is kept separately.
     pub log_dir: Option<PathBuf>,
 }
 
-/// A good answer of a server.
+/// The state of the local server and its cluster, from a successful poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
-    /// The server that answers.
+    /// The identity of the responding server.
     pub identity: Identity,
-    /// Its version.
+    /// The server's software version.
     pub version: Option<String>,
-    /// The member that leads, as this server sees it. Without one, members and index are no committed ones.
+    /// The current leader, as this server sees it. Without a leader, the member list and index may not be committed.
     pub leader: Option<String>,
-    /// Index that had been applied before the members were asked for, so that the list is at least that new.
+    /// The applied log index, read before the member list so that the list is at least that recent.
     pub index: Option<u64>,
-    /// Version of the list of members, where a change can be made on the condition of it.
+    /// The version of the cluster configuration, if the server supports changes that are conditional on it.
     pub list_version: Option<u64>,
-    /// The members.
+    /// The members of the cluster, according to this server.
     pub members: Vec<ServerMember>,
-    /// Trouble that it tells of; empty if it is well.
+    /// Problems that the server reports; empty if it is healthy.
     pub troubles: Vec<String>,
 }
 
 impl Answer {
-    /// The id under which agents know a member.
+    /// Returns the id by which agents know `member`.
     pub fn member_id(&self, kind: Kind, member: &ServerMember) -> Option<ServerId> {
         member_id(kind, &self.identity.group, &member.member)
     }
 }
 
-/// A member of the server's group, by the server's own word.
+/// A cluster member, as reported by the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerMember {
-    /// The server's name for it, unique in the group.
+    /// The server's id for the member, unique within the cluster.
     pub member: String,
-    /// Its name for people; empty until it has started once.
+    /// The member's human-readable name; empty until it has started for the first time.
     pub name: String,
-    /// Its addresses for other members, `HOST:PORT`.
+    /// The member's peer addresses, as `HOST:PORT`.
     pub addresses: Vec<String>,
-    /// False for one that only follows.
+    /// True for a voter, false for a learner.
     pub votes: bool,
-    /// Its number, where such servers are told small integers: then the agents give one to each newcomer.
+    /// The member's numeric id, for servers that are configured with small integer ids. The agents then assign one to
+    /// each joining server.
     pub number: Option<u16>,
-    /// True if the list shows that it has run under this name, false if it shows the contrary; `None` where it does not tell.
+    /// Whether the member list shows that this member has ever been started under this id; `None` if the list does not
+    /// say.
     pub has_run: Option<bool>,
-    /// True if the server's own word is that it runs, false if that it does not; `None` where it says nothing.
+    /// Whether the server reports the member as up; `None` if it does not say.
     pub is_up: Option<bool>,
 }
 
-/// Data that does not say whose it is.
+/// An error from reading a server's data, for example when the data does not identify its server.
 #[derive(Debug, thiserror::Error)]
 #[error("the data in {} does not read ({problem}): restore it, or have this server replaced", path.display())]
 pub struct DataError {
-    /// The file or directory.
+    /// The file or directory that could not be read.
     pub path: PathBuf,
-    /// The problem.
+    /// A description of the problem.
     pub problem: String,
 }
 
 impl DataError {
-    /// An error of the operating system at this place.
+    /// Returns a function that converts an I/O error at `path` into this error type.
     pub(super) fn at(path: &std::path::Path) -> impl Fn(io::Error) -> Self {
         move |error| Self { path: path.to_owned(), problem: error.to_string() }
     }

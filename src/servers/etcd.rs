@@ -64,7 +64,7 @@ pub(super) struct Etcd {
 }
 
 impl Etcd {
-    /// A driver for the member at `client`, whose agent advertises `own`.
+    /// Creates a driver for the member at `client`, whose agent advertises `own`.
     pub(super) fn new(client: Client, own: &Endpoints) -> Self {
         let address = PEER.of(own).map(|(_, address)| address.to_owned());
         Self { local: Local { peers: Peers::new(client.clone()), session: Session::new(client), address } }
@@ -139,9 +139,11 @@ impl Etcd {
     }
 }
 
-/// The next running voter after the local member in id order, so that repeated transfers reach every voter.
+/// Returns the next running voter after the local member in id order, so that repeated leadership transfers reach every
+/// voter.
 ///
-/// An unknown voter is the second choice. That is safe, because Raft abandons a transfer to a member that does not catch up.
+/// A voter whose health is unknown is the second choice. That is safe, because Raft abandons a transfer to a member
+/// that does not catch up.
 fn successor<'a>(answer: &'a Answer, health: &MemberHealth) -> Option<&'a ServerMember> {
     let me = &answer.identity.member;
     let voters = answer.members.iter().filter(|voter| voter.votes && voter.member != *me);
@@ -150,7 +152,7 @@ fn successor<'a>(answer: &'a Answer, health: &MemberHealth) -> Option<&'a Server
         .min_by_key(|voter| (!health.up.contains(&voter.member), voter.member < *me, &voter.member))
 }
 
-/// True if `MemberUpdate` preserves the learner flag in this version.
+/// Returns true if `MemberUpdate` preserves the learner flag in this etcd version.
 fn can_update_learner(version: &str) -> bool {
     match version.split('.').map_while(|part| part.parse().ok()).collect::<Vec<u32>>()[..] {
         [3, 5, patch] => patch >= 31,
@@ -159,7 +161,7 @@ fn can_update_learner(version: &str) -> bool {
     }
 }
 
-/// The directory of the log.
+/// Returns the directory of etcd's write-ahead log.
 fn log(place: &DataPlace) -> PathBuf {
     place.log_dir.clone().unwrap_or_else(|| place.dir.join("member/wal"))
 }
@@ -178,7 +180,8 @@ impl Driver for Etcd {
         Ok(ids.map(|ids| Identity { group: hex(ids.cluster), member: hex(ids.member) }))
     }
 
-    /// The first log is written elsewhere, and then moved here as a whole.
+    /// Returns the write-ahead log directory. etcd writes its first log elsewhere, and then renames it into place
+    /// atomically.
     fn first_filled(&self, place: &DataPlace) -> PathBuf {
         log(place)
     }
@@ -224,8 +227,9 @@ impl Driver for Etcd {
         })
     }
 
-    /// A request that times out after a peer has reconnected leaves that peer marked inactive, and the leader then refuses changes
-    /// indefinitely. The mark is local to the leader.
+    /// Transfers leadership if etcd refuses a change with "unhealthy cluster". A request that times out after a peer
+    /// has reconnected leaves that peer marked inactive, and the leader then refuses changes indefinitely. The mark is
+    /// local to the leader.
     fn clear_stuck_leader<'a>(&'a self, answer: &'a Answer, refusal: &AskError) -> Option<Changing<'a>> {
         let transfer = async { self.transfer_leadership(answer).await.map(|_| ()) };
         is_refusal(refusal, "unhealthy cluster").then(|| self.bounded(CHANGE_WITHIN, Box::pin(transfer)))

@@ -1,50 +1,51 @@
-//! Errors from requests to the local server.
+//! Defines the errors from requests to the local server.
 
 use std::{fmt, time::Duration};
 
-/// A server that gave no good answer, and where it was asked.
+/// A failed request to a server, with the address and path that it was sent to.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{place}{path} {fault}")]
 pub struct AskError {
-    /// The server's port, or the directory of the programs.
+    /// The server's address, or the hooks directory.
     pub place: String,
-    /// The path that was asked for, or the program.
+    /// The request path, or the name of the hook program.
     pub path: String,
-    /// The fault.
+    /// The reason for the failure.
     pub fault: Fault,
 }
 
-/// The reason why an answer is none. Each continues a sentence that begins with the place, and ends in a remedy.
+/// The reason why a request to a server failed. Each message is worded to follow the server's address, and ends with a
+/// fix.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// Nobody listens there, or the network is in the way.
+    /// The connection failed: nothing is listening, or the network blocks it.
     #[error("cannot be reached ({0}): start the server, or say with --server where it is asked")]
     Unreachable(String),
-    /// Nothing came in time.
+    /// The request timed out.
     #[error("gave no answer within {} s: look at the server's log", .0.as_secs())]
     Silent(Duration),
-    /// The connection broke before the answer was whole.
+    /// The connection broke before the response was complete.
     #[error("broke off its answer ({0}): look at the server's log")]
     Broken(String),
-    /// It answers with a status that is no success.
+    /// The server responded with an HTTP error status.
     #[error("answered with status {0}: look at the server's log, or say with --server where it is asked")]
     Status(u16),
-    /// It runs, and is in no quorum.
+    /// The server is running but is not part of a quorum.
     #[error("has no leader: start a majority of the members, and look at its log")]
     Leaderless,
-    /// It does not do what it is asked to.
+    /// The server refused the request.
     #[error("refuses ({0}): look at the server's log")]
     Refused(String),
-    /// It sends elsewhere, where nobody follows: another server's answer is not this one's.
+    /// The server responded with a redirect. It is not followed, because the response must come from the local server.
     #[error("redirects to {0:?}: say with --server where the server beside this agent itself is asked")]
     Redirect(String),
-    /// The answer is longer than any that this kind gives.
+    /// The response exceeds the size limit for this kind of server.
     #[error("answered with more than {0} bytes: say with --server where the server is asked")]
     TooLong(usize),
-    /// The answer is not of this kind of server.
+    /// The response is not in the format expected from this kind of server.
     #[error("gave no usable reply ({0}): fix that, or check the kind and address in --server")]
     NotUnderstood(String),
-    /// Two parts of the answer speak of different servers.
+    /// Two responses in the same poll came from different servers, as happens behind a load balancer.
     #[error(
         "answered for two servers, {0} and {1}: say with --server where one of them is asked, not a balancer"
     )]
@@ -55,19 +56,19 @@ pub enum Fault {
     /// The admin credential is missing, unreadable or rejected.
     #[error("cannot authenticate the agent ({0}): check --server-secret-file")]
     Secret(String),
-    /// The server does not prove who it is, or does not take the agent's certificate.
+    /// TLS failed: the server's certificate could not be verified, or the server rejected the agent's.
     #[error(
         "cannot be asked by TLS ({0}): look at --server-ca-file, --server-cert-file and --server-key-file"
     )]
     Tls(String),
 }
 
-/// Characters of a refusal that are shown.
+/// Maximum number of characters shown from a server's refusal message.
 const WORDS_SHOWN: usize = 200;
 
 impl Fault {
-    /// True if the failure says nothing about the server's health: something is listening, but the agent cannot authenticate,
-    /// complete the TLS handshake or understand the reply. Such a server is neither up nor down.
+    /// Returns true if the failure says nothing about the server's health: something is listening, but the agent cannot
+    /// authenticate, complete the TLS handshake or understand the reply. Such a server counts as neither up nor down.
     pub fn is_inconclusive(&self) -> bool {
         !matches!(
             self,
@@ -75,12 +76,12 @@ impl Fault {
         )
     }
 
-    /// A refusal in the server's own words.
+    /// Creates a refusal from the server's own message, truncated and without control characters.
     pub(super) fn refused(words: &str) -> Self {
         Self::Refused(words.chars().filter(|char| !char.is_control()).take(WORDS_SHOWN).collect())
     }
 
-    /// An answer of another kind of server, or of none.
+    /// Creates the fault for a response that is malformed or comes from another kind of server.
     pub(super) fn not_understood(problem: impl fmt::Display) -> Self {
         Self::NotUnderstood(problem.to_string())
     }

@@ -1,4 +1,5 @@
-//! The value of `--server`: a kind, and where the server beside the agent is asked.
+//! Parses the value of `--server`, which gives the kind and address of the local server, and creates the matching
+//! driver.
 
 use std::{fmt, path::PathBuf, str::FromStr};
 
@@ -23,24 +24,24 @@ use crate::{choice::Choice as _, node::Endpoints, signing::NodeKey};
 /// The value of `--server`: `KIND`, `KIND=URL` or `hooks=DIR`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ServerFlag {
-    /// Chronik, asked at this address.
+    /// Chronik, with the URL of its admin API.
     Chronik(Url),
-    /// etcd, asked at this address.
+    /// etcd, with its client URL.
     Etcd(Url),
-    /// NATS, asked at this address.
+    /// NATS, with its client URL.
     Nats(Url),
-    /// RabbitMQ, which listens for other nodes at this address.
+    /// RabbitMQ, with the address of its inter-node port.
     RabbitMq(Url),
-    /// Redis, asked at this address.
+    /// Redis, with its client URL.
     Redis(Url),
-    /// ZooKeeper, whose clients are at this address.
+    /// ZooKeeper, with the address of its client port.
     ZooKeeper(Url),
-    /// Any other server, asked by the programs in this directory.
+    /// Any other server, queried through the hook programs in this directory.
     Hooks(PathBuf),
 }
 
 impl Kind {
-    /// The facts of this kind.
+    /// Returns the static properties of this kind of server.
     pub fn facts(self) -> &'static Facts {
         match self {
             Self::Chronik => &chronik::FACTS,
@@ -55,8 +56,11 @@ impl Kind {
 }
 
 impl ServerFlag {
-    /// A driver of this server, whose agent announces `own`; `tls` is for a server that is asked by TLS, or asks for a secret, `key`
-    /// that of the agent for one that knows its users. Without them it looks at data alone.
+    /// Creates the driver for this server.
+    ///
+    /// `own` are the endpoints that the agent advertises, `tls` holds the TLS and credential files, and `key` is the
+    /// agent's key, for servers that authenticate the agent by it. Without `tls` and `key`, the driver can still
+    /// inspect the data directory.
     pub fn driver(&self, own: &Endpoints, tls: &TlsFiles, key: Option<&NodeKey>) -> Box<dyn Driver> {
         match self {
             Self::Chronik(url) => {
@@ -71,7 +75,7 @@ impl ServerFlag {
         }
     }
 
-    /// True if it is asked by TLS.
+    /// Returns true if the agent connects to the server over TLS.
     pub fn is_secure(&self) -> bool {
         match self {
             Self::Chronik(url)
@@ -84,7 +88,7 @@ impl ServerFlag {
         }
     }
 
-    /// The kind.
+    /// Returns the kind of server.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Chronik(_) => Kind::Chronik,
@@ -97,7 +101,7 @@ impl ServerFlag {
         }
     }
 
-    /// The place at which it is asked.
+    /// Returns the server's address, or the hooks directory, for display.
     pub fn place(&self) -> String {
         match self {
             Self::Chronik(url) | Self::Etcd(url) | Self::Nats(url) | Self::Redis(url) => url.to_string(),
@@ -111,7 +115,7 @@ impl ServerFlag {
 impl FromStr for ServerFlag {
     type Err = String;
 
-    /// The error continues a sentence that begins with the value.
+    /// Parses the flag's value. The error message is worded to follow that value.
     fn from_str(text: &str) -> Result<Self, String> {
         let (word, place) = text.split_once('=').map_or((text, None), |(word, place)| (word, Some(place)));
         let kind = Kind::named(word).ok_or_else(|| {

@@ -14,7 +14,7 @@ pub enum LocalServerState {
     Up,
     /// The server is unreachable, unresponsive or not serving.
     Down,
-    /// The server is running in a different cluster from the one it was told to be in.
+    /// The server is running in a different cluster from the one that it was configured for.
     WrongCluster,
     /// The agent cannot tell: authentication or TLS failed, the reply was not recognised, or there has been no poll yet.
     #[default]

@@ -1,4 +1,5 @@
-//! Any server, by programs of the user's own: `members` in a directory asks it, and writes what it found as JSON.
+//! Supports any other server through user-supplied hook programs. The `members` program in the hooks directory queries
+//! the server and prints the result as JSON.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +23,8 @@ use super::{
 };
 use crate::{admission, bootstrap::Founding, node::Endpoints};
 
-/// Nothing is known of such a server but what its programs say.
+/// The static properties of a server managed through hooks. There are no defaults: the agent knows only what the hooks
+/// report.
 pub(super) const FACTS: Facts = Facts {
     endpoints: &[],
     default_url: None,
@@ -36,47 +38,48 @@ pub(super) const FACTS: Facts = Facts {
 const MEMBERS: &str = "members";
 const ADMIT: &str = "admit";
 const REMOVE: &str = "remove";
-/// A server of which nothing more is known has no members without a vote that could be given one later.
+/// The membership changes available through hooks. Learners are not supported, because no hook promotes a member.
 const ABILITY: admission::Kind =
     admission::Kind { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
-/// Time for one program; the rest of an answer's time is for its end.
+/// Timeout for one hook program. The rest of the poll timeout is reserved for terminating it.
 const PROGRAM_WITHIN: Duration = ASK_WITHIN.saturating_sub(Duration::from_millis(500));
-/// Largest output that is read: a list of a hundred members with long names takes a tenth of it.
+/// Maximum size of a hook's output. A list of a hundred members with long names takes a tenth of this.
 const MOST: usize = 256 << 10;
 
-/// The programs beside one server.
+/// The driver that runs the hook programs for the local server.
 #[derive(Debug)]
 pub(super) struct Hooks {
     dir: PathBuf,
     own: Endpoints,
 }
 
-/// Standard input of each program.
+/// The JSON document that each hook receives on standard input.
 #[derive(Debug, Default, Serialize)]
 struct Asked<'a> {
     endpoints: BTreeMap<&'a str, &'a str>,
-    /// For `remove`: the member that goes.
+    /// For `remove`: the member to remove.
     #[serde(skip_serializing_if = "Option::is_none")]
     member: Option<&'a str>,
-    /// For `admit`: the name for people of the server that comes.
+    /// For `admit`: the joining server's human-readable name.
     #[serde(skip_serializing_if = "Option::is_none")]
     name: Option<&'a str>,
-    /// For `admit`: its address.
+    /// For `admit`: the joining server's peer address.
     #[serde(skip_serializing_if = "Option::is_none")]
     address: Option<&'a str>,
-    /// For `admit`: its number, where the members have some.
+    /// For `admit`: the joining server's numeric id, if members have them.
     #[serde(skip_serializing_if = "Option::is_none")]
     number: Option<u16>,
 }
 
-/// Standard output of `members`.
+/// The JSON document that the `members` hook prints on standard output.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Found {
-    /// The cluster by its id, if the server was given that; else it is believed.
+    /// The cluster id, if the server was configured with it. If empty, the server is assumed to be in the agent's
+    /// cluster.
     #[serde(default)]
     group: String,
-    /// The member that this server is.
+    /// This server's own member id.
     member: String,
     #[serde(default)]
     version: Option<String>,
@@ -98,10 +101,10 @@ struct Listed {
     address: String,
     #[serde(default = "votes")]
     votes: bool,
-    /// Its number, where servers need small integers.
+    /// The member's numeric id, for servers that need small integer ids.
     #[serde(default)]
     number: Option<u16>,
-    /// True if it runs, false if not; `None` where the server does not say.
+    /// Whether the member is up; `None` if the server does not say.
     #[serde(default)]
     up: Option<bool>,
 }
@@ -122,7 +125,7 @@ pub(super) fn check(dir: &Path) -> Result<(), String> {
 }
 
 impl Hooks {
-    /// The programs in `dir`, for an agent that announces `own`.
+    /// Creates a driver for the hooks in `dir`, for an agent that advertises `own`.
     pub(super) fn new(dir: PathBuf, own: &Endpoints) -> Self {
         Self { dir, own: own.clone() }
     }
@@ -197,7 +200,7 @@ impl Driver for Hooks {
         Err(DataError { path: place.dir.clone(), problem })
     }
 
-    /// The id of the founding itself, or none, where the server has no name for its group.
+    /// Returns the id of the initial configuration, and the empty name for servers that do not name their cluster.
     fn founded_as(&self, founding: &Founding) -> Vec<String> {
         vec![founding.id().to_string(), String::new()]
     }
@@ -206,7 +209,8 @@ impl Driver for Hooks {
         Box::pin(self.members())
     }
 
-    /// Looked for each time: a program that is put there counts at once.
+    /// Enables membership changes if the `admit` and `remove` hooks both exist. This is checked on each call, so newly
+    /// installed hooks take effect immediately.
     fn ability(&self) -> Option<admission::Kind> {
         let is_there = |program: &&str| self.dir.join(program).exists();
         [ADMIT, REMOVE].iter().all(is_there).then_some(ABILITY)

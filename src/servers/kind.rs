@@ -1,11 +1,11 @@
-//! The kinds of servers.
+//! Lists the supported kinds of server, and defines their static properties.
 
 use crate::{
     choice::Choice,
     node::{EndpointName, Endpoints},
 };
 
-/// A kind of server.
+/// A supported kind of server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Chronik, 2.10 or later.
@@ -20,7 +20,7 @@ pub enum Kind {
     Redis,
     /// ZooKeeper, 3.5 or later.
     ZooKeeper,
-    /// Any other, by programs of the user's own.
+    /// Any other server, managed through user-supplied hook programs.
     Hooks,
 }
 
@@ -53,55 +53,57 @@ impl Choice for Kind {
     }
 }
 
-/// An endpoint that a server of a kind announces.
+/// An endpoint that agents advertise by default for a kind of server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DefaultEndpoint {
-    /// Its names; the first is taken where none is given.
+    /// The accepted names for the endpoint. The first is the default.
     pub names: &'static [&'static str],
-    /// The port on which such a server listens unless it is told otherwise.
+    /// The server's default port for this endpoint.
     pub port: u16,
 }
 
-/// Words by which a server is told where its data lies.
+/// The names of the server settings that move its log out of the data directory.
 #[derive(Debug, Clone, Copy)]
 pub struct DataWords {
-    /// The argument by which it keeps its log elsewhere than its data, with `_` for `-`.
+    /// The command-line option that sets a separate log directory, written with `_` in place of `-`.
     pub log_dir: &'static str,
-    /// The environment variable that says the same.
+    /// The environment variable that sets a separate log directory.
     pub log_dir_variable: &'static str,
 }
 
-/// Facts of a kind that need no server of it.
+/// The static properties of a kind of server, which are known without contacting one.
 #[derive(Debug)]
 pub struct Facts {
-    /// The endpoints that an agent beside such a server announces; by the first, members know each other.
+    /// The endpoints that the agent advertises for this kind of server. Members identify each other by the first one.
     pub endpoints: &'static [DefaultEndpoint],
-    /// The address at which such a server is asked unless another is given.
+    /// The address at which the server is queried if `--server` gives none.
     pub default_url: Option<&'static str>,
-    /// The way in which its data says whose it is, if it does.
+    /// The settings that locate the server's data; `None` if that data does not record the server's identity.
     pub data: Option<DataWords>,
-    /// True if such a server bears the id that `exec` keeps beside its data as its own name.
+    /// True if the server's own name is the id that `exec` stores alongside its data.
     pub is_named_by_exec: bool,
-    /// True if a server is on the list once it has started, without a change there: it is admitted by being started, and one that was
-    /// removed comes back in the same way.
+    /// True if a server joins the cluster simply by starting, with no explicit membership change. A removed server
+    /// rejoins in the same way.
     pub takes_place_itself: bool,
-    /// True if such a server has data that no other takes over from it: one that is gone is better waited for than replaced.
+    /// True if each server holds data that no other server takes over, so it is better to wait for a failed server than
+    /// to replace it.
     pub is_missed: bool,
-    /// The way in which a member goes on as the only one, with the data that it has, where a majority is lost; `None` if there is none.
+    /// How a member can recover from quorum loss by continuing as the only member with its own data; `None` if that is
+    /// not supported.
     pub recovery: Option<Recovery>,
 }
 
-/// The moment at which a member goes on alone.
+/// When a member can be made the only member of its cluster, to recover from quorum loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recovery {
-    /// Its next start.
+    /// On the server's next start.
     Start,
-    /// At once, while it runs.
+    /// Immediately, while the server is running.
     Running,
 }
 
 impl DefaultEndpoint {
-    /// Name and address of this endpoint among those that are announced.
+    /// Finds this endpoint among the advertised endpoints, and returns its name and address.
     pub fn of<'a>(&self, announced: &'a Endpoints) -> Option<(&'a EndpointName, &'a str)> {
         let named = |name: &&str| announced.iter().find(|(announced, _)| announced.as_str() == *name);
         self.names.iter().find_map(named).map(|(name, address)| (name, address.as_str()))

@@ -37,7 +37,7 @@ use crate::{
     signing::NodeKey,
 };
 
-/// Members are identified by their client port; routes use the second port.
+/// NATS's static properties. Members are identified by their client port; the second port carries cluster routes.
 pub(super) const FACTS: Facts = Facts {
     endpoints: &[
         DefaultEndpoint { names: &["nats"], port: 4222 },
@@ -52,7 +52,7 @@ pub(super) const FACTS: Facts = Facts {
 };
 pub(super) const SCHEMES: Schemes = Schemes { plain: "nats", secure: "tls", port: 4222 };
 
-/// A new server votes immediately, and can join while another member is down.
+/// The membership rules of NATS: a new server votes immediately, and can join while another member is down.
 const ABILITY: admission::Kind =
     admission::Kind { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
 /// Timeout for the handshake and for each request.
@@ -163,7 +163,7 @@ impl Nats {
     }
 }
 
-/// The meta group as its leader sees it; `None` if no leader replies.
+/// Returns the JetStream meta group as its leader sees it; `None` if no leader replies.
 async fn meta_group(server: &mut Connection) -> Result<Option<Group>, Fault> {
     let reply = server.request(JSZ, &json!({"leader_only": true}), REQUEST_TIMEOUT).await;
     if matches!(reply, Err(Fault::Silent(_))) {
@@ -218,7 +218,7 @@ fn not_down(members: &[ServerMember]) -> BTreeSet<&str> {
     members.iter().filter(|member| member.is_up != Some(false)).map(|member| member.member.as_str()).collect()
 }
 
-/// An answer that lists only the local server.
+/// Builds a poll result that lists only the local server.
 fn alone(info: &ServerInfo, trouble: Option<&str>) -> Answer {
     let addresses = vec![address(&info.host, info.port)];
     Answer {
@@ -246,7 +246,7 @@ impl Driver for Nats {
         Err(DataError { path: place.dir.clone(), problem })
     }
 
-    /// The name of the cluster in its configuration.
+    /// Returns the id of the initial configuration, which is used as the cluster name in the NATS configuration.
     fn founded_as(&self, founding: &Founding) -> Vec<String> {
         vec![founding.id().to_string()]
     }
@@ -259,7 +259,8 @@ impl Driver for Nats {
         self.user.as_ref().map(User::name)
     }
 
-    /// A restarted leader knows only the peer id of a member that it has not heard from since.
+    /// Replaces peer ids with server names. A restarted leader knows only the peer id of a member that it has not heard
+    /// from since.
     fn recognise(&self, answer: &mut Answer, known: &mut dyn Iterator<Item = &ServerId>) {
         let unnamed = |member: &&mut ServerMember| member.member.starts_with(UNNAMED);
         let mut unnamed: Vec<_> = answer.members.iter_mut().filter(unnamed).collect();

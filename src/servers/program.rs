@@ -1,4 +1,5 @@
-//! A program of the user's own, run to its end: bounded in time and in what it writes, and everything that it has started ends with it.
+//! Runs a user-supplied program to completion, with limits on its run time and output. Any processes that it started
+//! are killed afterwards.
 
 use std::{process::Stdio, time::Duration};
 
@@ -10,27 +11,27 @@ use tokio::{
 
 use super::driver::Fault;
 
-/// Largest text on standard error, of which the last line is shown.
+/// Maximum size of the program's standard error, of which only the last line is shown.
 const MOST_WORDS: usize = 4 << 10;
-/// Characters of that line.
+/// Maximum number of characters shown from the last line of standard error.
 const WORDS_SHOWN: usize = 200;
 
 /// Exit codes that say nothing about the server: `EX_NOPERM`, and a shell's "not executable" and "not found".
 const INCONCLUSIVE_CODES: [i32; 3] = [77, 126, 127];
 
-/// The end of a program that did not do its work.
+/// The reason why a program failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// It ran for too long.
+    /// The program timed out.
     #[error("it had not ended after {} s, and was killed", .0.as_secs())]
     Late(Duration),
-    /// It wrote too much.
+    /// The program's output exceeded the size limit.
     #[error("it wrote more than {0} bytes, and was killed")]
     TooLong(usize),
-    /// It could not be started, or exited with one of [`INCONCLUSIVE_CODES`].
+    /// The program could not be started, or exited with one of [`INCONCLUSIVE_CODES`].
     #[error("{0}")]
     Inconclusive(String),
-    /// It exited with another error.
+    /// The program exited with any other error.
     #[error("{0}")]
     Failed(String),
 }
@@ -46,7 +47,7 @@ impl From<Failure> for Fault {
     }
 }
 
-/// A program with everything that it has started: all of it ends with this.
+/// A child process whose whole process group is killed on drop.
 struct Group {
     child: Child,
     id: Option<Pid>,
@@ -55,13 +56,14 @@ struct Group {
 impl Drop for Group {
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            // An error means that it is gone.
+            // An error means that the group has already exited.
             kill_process_group(id, Signal::KILL).ok();
         }
     }
 }
 
-/// Runs a program with this input to its end, or kills it after a while; returns its output of at most `most` bytes.
+/// Runs a program with `input` on standard input, and returns its output, which may be at most `most` bytes. Kills the
+/// program if it does not finish within `within`.
 pub(crate) async fn run(
     mut command: Command,
     input: &[u8],
@@ -84,7 +86,7 @@ pub(crate) async fn run(
 
 async fn end_of(child: &mut Child, input: &[u8], most: usize) -> Result<Vec<u8>, Failure> {
     if let Some(mut stdin) = child.stdin.take() {
-        // It need not read it.
+        // The program does not have to read its input.
         stdin.write_all(input).await.ok();
     }
     let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
@@ -102,11 +104,11 @@ async fn end_of(child: &mut Child, input: &[u8], most: usize) -> Result<Vec<u8>,
     Err(if is_inconclusive { Failure::Inconclusive(why) } else { Failure::Failed(why) })
 }
 
-/// All that is written, which is `most` bytes at most.
+/// Reads a pipe to its end. Fails if it yields more than `most` bytes.
 async fn all_of(pipe: Option<impl AsyncRead + Unpin>, most: usize) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe {
-        // Bytes that were read before an error count.
+        // On a read error, keep the bytes read so far.
         pipe.take(most as u64 + 1).read_to_end(&mut bytes).await.ok();
     }
     if bytes.len() > most { Err(Failure::TooLong(most)) } else { Ok(bytes) }

@@ -108,8 +108,9 @@ impl RabbitMq {
         }
     }
 
-    /// The reason why a node without data must not start yet. RabbitMQ 4 joins the largest cluster it finds, breaking ties by start
-    /// time, so it would form a second cluster if no peer were running or its own clock were behind.
+    /// Returns the reason why a node without data must not start yet. RabbitMQ 4 joins the largest cluster it finds,
+    /// breaking ties by start time, so it would form a second cluster if no peer were running or its own clock were
+    /// behind.
     async fn start_blocker(&self, others: &[Endpoints], now_ms: u64) -> Option<String> {
         let others = others.iter().filter_map(|endpoints| FACTS.endpoints[0].of(endpoints));
         let others: Vec<&str> = others.map(|(_, address)| address).collect();
@@ -215,7 +216,8 @@ impl Driver for RabbitMq {
         Err(DataError { path: place.dir.clone(), problem })
     }
 
-    /// A node learns the cluster name only after joining, so the name is not part of its identity.
+    /// Returns a single empty name. A node learns the cluster name only after joining, so the name is not part of its
+    /// identity.
     fn founded_as(&self, _: &Founding) -> Vec<String> {
         vec![String::new()]
     }
@@ -236,7 +238,8 @@ impl Driver for RabbitMq {
         Some(ABILITY)
     }
 
-    /// RabbitMQ reports a peer with a different cookie or TLS setting as not running, so those peers are checked directly.
+    /// Classifies the members as up, down or unknown. RabbitMQ reports a peer with a different cookie or TLS setting as
+    /// not running, so those peers are checked directly.
     fn probe<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, MemberHealth> {
         Box::pin(async {
             let up = self.sight(answer).await;

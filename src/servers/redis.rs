@@ -197,7 +197,8 @@ impl Redis {
     }
 }
 
-/// A member that is not known to be up may still be synchronising, so its state is left to [`Driver::probe`].
+/// Builds a member entry. A member that is not known to be up may still be synchronising, so its state is left to
+/// [`Driver::probe`].
 fn member(address: &str, is_known_up: bool) -> ServerMember {
     ServerMember {
         member: address.to_owned(),
@@ -224,7 +225,7 @@ impl Driver for Redis {
         Err(DataError { path: place.dir.clone(), problem })
     }
 
-    /// Redis has no cluster id.
+    /// Returns a single empty name, because Redis has no cluster id.
     fn founded_as(&self, _: &Founding) -> Vec<String> {
         vec![String::new()]
     }

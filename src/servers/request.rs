@@ -1,4 +1,5 @@
-//! One request to a server's own port: bounded in time and in size, never redirected, one connection each.
+//! Sends HTTP requests to a server, with time and size limits. Each request uses a new connection, and redirects are
+//! not followed.
 
 use std::{error::Error as _, io, time::Duration};
 
@@ -26,20 +27,20 @@ use super::{
     url::Url,
 };
 
-/// Largest answer that is read: a list of a hundred members with long names takes a tenth of it.
+/// Maximum size of a response body. A list of a hundred members with long names takes a tenth of this.
 pub(super) const MOST: usize = 256 << 10;
 
-/// Largest refusal that is read.
+/// Maximum size of the body of an error response.
 const MOST_WORDS: usize = 4 << 10;
 
-/// A good answer: its headers and its body.
+/// The headers and body of a successful response.
 #[derive(Debug)]
 pub(super) struct Reply {
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
 }
 
-/// A client of one port of a server.
+/// An HTTP client for one port of a server.
 #[derive(Debug, Clone)]
 pub(super) struct Client {
     url: Url,
@@ -47,22 +48,22 @@ pub(super) struct Client {
     shows: Shown,
 }
 
-/// Words by which the server knows who asks.
+/// The credential that the client sends with each request.
 #[derive(Debug, Clone)]
 enum Shown {
     Nothing,
-    /// Its secret, under this header.
+    /// The server's admin credential, sent in the header with this name.
     Secret(&'static str),
-    /// The token that it has given to a user who has said his password.
+    /// An auth token that the server issued after a password login.
     Token(HeaderValue),
 }
 
-/// The length of an answer that is read.
+/// How much of a response body to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Length {
-    /// All of it, or it is none.
+    /// The whole body. A body that exceeds the size limit is an error.
     Whole,
-    /// As much as fits.
+    /// Only the start of the body, up to the size limit.
     Start,
 }
 
@@ -71,23 +72,23 @@ impl Client {
         Self { url, tls, shows: Shown::Nothing }
     }
 
-    /// A client that shows the server's secret under this header.
+    /// Returns a client that sends the server's admin credential in this header.
     pub(super) fn with_secret(self, header: &'static str) -> Self {
         Self { shows: Shown::Secret(header), ..self }
     }
 
-    /// A client of the same port that shows this token.
+    /// Returns a client for the same port that sends this auth token.
     pub(super) fn with_token(&self, token: HeaderValue) -> Self {
         Self { shows: Shown::Token(token), ..self.clone() }
     }
 
-    /// A client of another port, with the same scheme and certificates, which shows no secret.
+    /// Returns a client for another host and port, with the same scheme and certificates. It sends no credential.
     pub(super) fn elsewhere(&self, host: Host, port: u16) -> Self {
         let url = Url { host, port, ..self.url.clone() };
         Self { url, tls: self.tls.clone(), shows: Shown::Nothing }
     }
 
-    /// The server's secret, if there is a file with one.
+    /// Reads the server's admin credential, if a secret file is configured.
     pub(super) fn secret(&self) -> Result<Option<String>, Fault> {
         self.tls.secret.as_deref().map(secret::read).transpose()
     }
@@ -100,7 +101,7 @@ impl Client {
         &self.url
     }
 
-    /// A fault of an answer, with its place.
+    /// Adds the server's address and the request path to a fault.
     pub(super) fn fault(&self, path: &str, fault: Fault) -> AskError {
         AskError { place: self.url.to_string(), path: path.to_owned(), fault }
     }
@@ -115,7 +116,8 @@ impl Client {
         self.ask_within(path, body, Length::Whole, within).await
     }
 
-    /// Asks for `path`, where all that matters stands at the start of an answer that may be of any length.
+    /// GETs `path` and returns only the start of the body. For responses of unbounded length whose useful part comes
+    /// first.
     pub(super) async fn start_of(&self, path: &str, within: Duration) -> Result<Bytes, AskError> {
         self.ask_within(path, None, Length::Start, within).await.map(|reply| reply.body)
     }
@@ -148,7 +150,7 @@ impl Client {
             Shown::Token(token) => Some((AUTHORIZATION, token.clone())),
         };
         request.headers_mut().extend(shown);
-        // Looks the name up, if it is one, in the same time.
+        // This also resolves a host name, within the same timeout.
         let stream = TcpStream::connect(url.authority()).await.map_err(|error| unreachable(&error))?;
         let reply = if url.is_secure {
             exchange(tls::secured(stream, url, tls).await?, request, length).await
@@ -156,7 +158,7 @@ impl Client {
             exchange(stream, request, length).await
         };
         match reply {
-            // A server that is asked without one says itself what it wants.
+            // If the credential is missing, the server's error names the header that it expects.
             Err(Fault::Refused(words)) if matches!(shows, Shown::Secret(header) if names(&words, header)) => {
                 Err(Fault::Secret(words))
             }
@@ -165,14 +167,14 @@ impl Client {
     }
 }
 
-/// A header's value that no log shows.
+/// Builds a header value that is marked as sensitive, so that it is never logged.
 pub(super) fn hidden(word: &str) -> Result<HeaderValue, Fault> {
     let mut value = HeaderValue::from_str(word).map_err(|error| Fault::Secret(error.to_string()))?;
     value.set_sensitive(true);
     Ok(value)
 }
 
-/// True if a text has this header's name.
+/// Returns true if the text mentions this header's name, ignoring case.
 fn names(words: &str, header: &str) -> bool {
     words.to_ascii_lowercase().contains(header)
 }
@@ -188,9 +190,9 @@ fn request(url: &Url, path: &str, body: Option<Bytes>) -> Request<Full<Bytes>> {
         .expect("paths are written in this module's callers, and a host and its port are a header's value")
 }
 
-/// Nobody took the connection.
+/// Converts a failed connection attempt into a fault.
 pub(super) fn unreachable(error: &io::Error) -> Fault {
-    // "Connection refused (os error 111)": the number says nothing more.
+    // Strip the redundant number from "Connection refused (os error 111)".
     let text = error.to_string();
     Fault::Unreachable(text.split(" (os error").next().unwrap_or(&text).to_lowercase())
 }
@@ -201,7 +203,7 @@ async fn exchange(
     length: Length,
 ) -> Result<Reply, Fault> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-    // Dropped with its connection at the end of this function.
+    // Dropping the set at the end of this function closes the connection.
     let mut tasks = JoinSet::new();
     tasks.spawn(connection);
     let response = sender.send_request(request).await.map_err(broken)?;
@@ -249,7 +251,7 @@ async fn start(mut body: Incoming) -> Result<Bytes, hyper::Error> {
     Ok(start.freeze())
 }
 
-/// The fault for an HTTP error, with the server's own text if it sent any.
+/// Builds the fault for an HTTP error, with the server's own message if it sent one.
 fn refusal(status: StatusCode, body: &[u8]) -> Fault {
     let json: Value = serde_json::from_slice(body).unwrap_or_default();
     if let Some(message) = json["error"].as_str().or(json["message"].as_str()) {

@@ -1,79 +1,81 @@
-//! The server beside the agent as its driver saw it last, for readers.
+//! Defines the latest observed state of the local server, as published to API clients and other readers.
 
 use crate::node::{NodeId, NodeName};
 
-/// The server beside the agent, as it answered last.
+/// The state of the local server at its latest poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seen {
-    /// Grows with every change but that of `applied`.
+    /// A change counter, incremented whenever any field other than `applied` changes.
     pub index: u64,
-    /// The flag, `KIND=URL`.
+    /// The value of `--server`, as `KIND=URL`.
     pub server: String,
-    /// The agent's user at it, which its configuration has to name; `None` where it needs none.
+    /// The user name that the agent logs in with, which the server's configuration must list; `None` if no such user is
+    /// needed.
     pub user: Option<String>,
-    /// True if it gave a good answer when it was asked last.
+    /// True if the latest poll succeeded.
     pub answers: bool,
-    /// Its version; `None` before its first answer.
+    /// The server's software version; `None` before the first successful poll.
     pub version: Option<String>,
-    /// The group that it is of, by its own name for it.
+    /// The server's own name or id for its cluster.
     pub group: Option<String>,
-    /// The member that leads, as this server sees it.
+    /// The current leader, as this server sees it.
     pub leader: Option<Leader>,
-    /// Number of members that vote, by its own list.
+    /// Number of voters in the server's cluster configuration.
     pub voters: usize,
-    /// Index that it has applied.
+    /// The log index that the server has applied.
     pub applied: Option<u64>,
-    /// Its members, by its own list, where the agents change that.
+    /// The members in the server's cluster configuration, if the agents manage its membership.
     pub members: Vec<SeenMember>,
-    /// The agents that wait to be admitted, for a vote or to leave; known beside the leader alone.
+    /// The agents whose servers are waiting to be added, promoted or removed. Only the leader's agent knows this.
     pub waits: Vec<SeenWait>,
-    /// Troubles, each with its remedy: that of the last answer that was none, or those that the server tells of.
+    /// Current problems, each with its fix: the error from the latest poll if it failed, or else the problems that the
+    /// server reports.
     pub troubles: Vec<String>,
 }
 
-/// A member of the server's own list.
+/// A member in the server's cluster configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SeenMember {
-    /// The server's name for it.
+    /// The server's id for the member.
     pub member: String,
-    /// Its name for people: that of its agent, if it is known.
+    /// The member's human-readable name, which is its agent's name if that is known.
     pub name: String,
-    /// Its agent, if it is known.
+    /// The node id of the member's agent, if known.
     pub id: Option<NodeId>,
-    /// Its address for other members.
+    /// The member's peer address.
     pub address: Option<String>,
-    /// True if it votes.
+    /// True if the member is a voter.
     pub votes: bool,
-    /// True if it is seen from here.
+    /// True if the member is up, as seen from this host.
     pub up: bool,
 }
 
-/// An agent that waits.
+/// An agent whose server is waiting for a membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SeenWait {
-    /// The agent.
+    /// The waiting agent's node id.
     pub id: NodeId,
-    /// Its name.
+    /// The waiting agent's name.
     pub name: String,
-    /// Name of the reason.
+    /// A machine-readable code for the reason for the wait.
     pub code: &'static str,
-    /// The reason with its remedy.
+    /// A description of the reason for the wait, with its fix.
     pub message: String,
 }
 
-/// The member that leads.
+/// The leader of the server's cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    /// The server's name for it.
+    /// The server's id for the leader.
     pub member: String,
-    /// Its agent, if it is known.
+    /// The node id of the leader's agent, if known.
     pub id: Option<NodeId>,
-    /// The name of its agent, if it is known.
+    /// The name of the leader's agent, if known.
     pub name: Option<NodeName>,
 }
 
 impl Seen {
-    /// A server that was not asked yet.
+    /// Creates the state of a server that has not been polled yet.
     pub fn unasked(server: String, user: Option<String>) -> Self {
         Self {
             index: 1,
@@ -91,7 +93,8 @@ impl Seen {
         }
     }
 
-    /// Takes `next` as what is seen now; the index grows if readers wait for the difference.
+    /// Replaces the state with `next`. If anything other than `applied` changed, increments `index` and returns true,
+    /// so that waiting readers can be woken.
     pub fn update(&mut self, next: Self) -> bool {
         let changed = *self != Self { index: self.index, applied: self.applied, ..next.clone() };
         *self = Self { index: self.index + u64::from(changed), ..next };

@@ -99,21 +99,23 @@ pub(super) async fn diagnose(url: &Url, files: &TlsFiles, fault: Fault) -> Fault
     mismatch.ok().flatten().map_or(fault, Fault::Tls)
 }
 
-/// True if the reply to `message` is a TLS alert or handshake record; `None` without a reply.
+/// Sends `message`, and returns true if the reply is a TLS alert or handshake record; `None` without a reply.
 async fn replies_with_tls(url: &Url, message: &[u8]) -> Option<bool> {
     let mut stream = TcpStream::connect(url.authority()).await.ok()?;
     stream.write_all(message).await.ok()?;
     Some(matches!(stream.read_u16().await.ok()?, 0x1503 | 0x1603))
 }
 
-/// A minimal TLS 1.2 ClientHello (RFC 5246, section 7.4.1.2), spelled out so that a build without TLS can send it too.
+/// Builds a minimal TLS 1.2 ClientHello (RFC 5246, section 7.4.1.2), spelled out so that a build without TLS can send
+/// it too.
 fn client_hello() -> Vec<u8> {
     let (record, handshake, version, random) = ([0x16, 3, 1, 0, 45], [1, 0, 0, 41], [3, 3], [0; 32]);
     let (no_session, one_cipher_suite, no_compression) = ([0], [0, 2, 0xc0, 0x2f], [1, 0]);
     [&record[..], &handshake, &version, &random, &no_session, &one_cipher_suite, &no_compression].concat()
 }
 
-/// The error of a server that completes the handshake and then closes an idle connection.
+/// Returns an error message if the server completes the handshake and then closes an idle connection, which suggests
+/// that it rejects the client certificate.
 async fn rejection(url: &Url, files: &TlsFiles) -> Option<String> {
     let stream = TcpStream::connect(url.authority()).await.ok()?;
     let error = secured(stream, url, files).await.ok()?.read_u8().await.err()?;

@@ -1,15 +1,16 @@
-//! The address of a server's own port: `http://HOST:PORT`, or with the scheme of its own protocol.
+//! Parses and formats the address of a server's port: `http://HOST:PORT`, or the same with the scheme of the server's
+//! own protocol.
 
 use std::{fmt, str::FromStr};
 
 use chronik_providers::{Address, Host};
 
-/// The address of a server's port. Paths are the drivers' own.
+/// The address of a server's port. It has no path; drivers add their own.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Url {
-    /// The schemes of its protocol.
+    /// The URL schemes of the server's protocol.
     pub schemes: Schemes,
-    /// True for the one with TLS.
+    /// True if the URL uses the TLS scheme.
     pub is_secure: bool,
     /// The host.
     pub host: Host,
@@ -17,25 +18,25 @@ pub struct Url {
     pub port: u16,
 }
 
-/// The schemes of a protocol.
+/// The plain and TLS URL schemes of a protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Schemes {
-    /// The one without TLS.
+    /// The scheme without TLS.
     pub plain: &'static str,
-    /// The one with TLS.
+    /// The scheme with TLS.
     pub secure: &'static str,
-    /// The port on which such servers listen unless they are told otherwise, for examples.
+    /// The server's default port, used as an example in error messages.
     pub port: u16,
 }
 
-/// `http://` and `https://`.
+/// The schemes `http://` and `https://`.
 pub(super) const HTTP: Schemes = Schemes { plain: "http", secure: "https", port: 2379 };
 
 impl Url {
-    /// Reads a URL with one of these schemes.
+    /// Parses a URL that has one of these schemes.
     ///
     /// # Errors
-    /// It is none; the sentence continues one that begins with the value.
+    /// Fails if the URL is invalid. The message is worded to follow the flag's value.
     pub(super) fn read(text: &str, schemes: Schemes) -> Result<Self, String> {
         let Schemes { plain, secure, port } = schemes;
         let shape =
@@ -50,22 +51,22 @@ impl Url {
         Ok(Self { schemes, is_secure, host, port })
     }
 
-    /// The host and the port, as they stand in a URL.
+    /// Returns `HOST:PORT` as written in a URL.
     pub fn authority(&self) -> String {
         authority(&self.host, self.port)
     }
 
-    /// The address `HOST:PORT` of a port that speaks no HTTP.
+    /// Parses a `HOST:PORT` address without a scheme, for a port that does not use HTTP.
     ///
     /// # Errors
-    /// It is none; the error continues a sentence that begins with the flag.
+    /// Fails if the address is invalid. The message is worded to follow the flag.
     pub fn of_port(text: &str) -> Result<Self, String> {
         let read = Self::read(&format!("http://{text}"), HTTP);
         read.map_err(|_| format!("has no address `{text}`: write HOST:PORT, such as 127.0.0.1:2181"))
     }
 }
 
-/// A host and a port, as they stand in a URL.
+/// Formats a host and port as in a URL, with brackets around an IPv6 address.
 pub(super) fn authority(host: &Host, port: u16) -> String {
     match host {
         Host::Ip(std::net::IpAddr::V6(ip)) => format!("[{ip}]:{port}"),
@@ -89,7 +90,8 @@ impl fmt::Display for Url {
     }
 }
 
-/// An address as agents announce it, of a host as servers tell it.
+/// Formats a host and port reported by a server in the form that agents advertise, with brackets around an IPv6
+/// address.
 pub(super) fn address(host: &str, port: impl fmt::Display) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }

@@ -33,11 +33,11 @@ use super::{
 };
 use crate::{admission, bootstrap::Founding, node::Endpoints};
 
-/// The ports of a ZooKeeper, by the names under which its members and clients find them.
+/// ZooKeeper's default ports and data layout.
 pub(super) const FACTS: Facts = Facts {
     endpoints: &[PEER, ELECTION, CLIENT],
     default_url: Some("127.0.0.1:2181"),
-    // Its first snapshot lies in the data directory, wherever its log is.
+    // The first snapshot is written to the data directory, even if the log is elsewhere.
     data: Some(DataWords { log_dir: "data_log_dir", log_dir_variable: "ZOO_DATA_LOG_DIR" }),
     is_named_by_exec: false,
     takes_place_itself: false,
@@ -53,11 +53,12 @@ const ELECTION_PORT_TIMEOUT: Duration = Duration::from_millis(300);
 const POLL_TIMEOUT: Duration = ASK_WITHIN.saturating_sub(Duration::from_millis(500));
 /// Polling interval while a new leader takes over; equal to the wait at the end of a ZooKeeper election.
 const HANDOVER_POLL: Duration = Duration::from_millis(200);
-/// Returns the server's mode and version. The only command that is allowed by default.
+/// The four-letter command that returns the server's mode and version. It is the only one allowed by default.
 const STATUS: &str = "srvr";
-/// Returns the server's id and the members.
+/// The four-letter command that returns the server's id and the members.
 const CONFIGURATION: &str = "conf";
-/// As many observers as come; a list is made anew as a whole, with who comes and who goes.
+/// The membership rules of ZooKeeper: any number of learners (observers), and additions and removals in one atomic
+/// change.
 const ABILITY: admission::Kind =
     admission::Kind { learner_room: usize::MAX, can_swap: true, admits_beside_the_dead: true };
 
@@ -132,7 +133,8 @@ impl ZooKeeper {
         Ok(Port { url: Url { host, port, ..self.port.url.clone() }, files: self.port.files.clone() })
     }
 
-    /// The status of another member. A closed client port means down only if the election port is closed too.
+    /// Fetches the status of another member. A closed client port means that it is down only if the election port is
+    /// closed too.
     async fn peer_status(&self, list: &List, server: &Server, within: Duration) -> Result<Status, AskError> {
         let port = self.peer_port(list, server)?;
         let status = status(&port, within).await;
@@ -233,7 +235,8 @@ impl Driver for ZooKeeper {
         data::snapshots(&place.dir)
     }
 
-    /// It keeps the list of members in a file of its own, and listens at its own line.
+    /// Returns the member files whose addresses need updating. ZooKeeper keeps the member list in a file of its own,
+    /// and listens on the address in its own entry.
     fn readdressed(
         &self,
         configuration: &[PathBuf],
@@ -245,12 +248,13 @@ impl Driver for ZooKeeper {
         files.filter_map(Result::transpose).collect()
     }
 
-    /// None: an ensemble has no name of its own, and its list is believed.
+    /// Returns a single empty name. An ensemble has no name, so the server's member list is trusted.
     fn founded_as(&self, _: &Founding) -> Vec<String> {
         vec![String::new()]
     }
 
-    /// The digest of the password of `super` in the format of `DigestAuthenticationProvider`, and whether the agent uses TLS.
+    /// Returns the template values: the digest of the `super` user's password in the format of
+    /// `DigestAuthenticationProvider`, and whether the agent uses TLS.
     fn values(&self) -> Result<Vec<(&'static str, String)>, AskError> {
         let digest = |password| BASE64.encode(&Sha1::digest(format!("super:{password}")));
         let digest = self.password()?.map(|password| ("super_digest", digest(password)));

@@ -34,7 +34,8 @@ pub(super) enum Peer {
 pub(super) struct Agreement {
     local: View,
     peers: BTreeMap<u16, Peer>,
-    /// The probe before `peers`. Followers apply a change slightly after the leader, so one differing probe is not reported.
+    /// The results of the previous probe. Followers apply a change slightly after the leader, so a difference seen in
+    /// only one probe is not reported.
     previous: BTreeMap<u16, Peer>,
     /// Set while the local server is the leader and its configuration is trusted.
     leadership: Option<Leadership>,
@@ -88,7 +89,8 @@ impl Agreement {
         }
     }
 
-    /// True if the local server was elected with a configuration that may be stale. Publishing it would undo a committed change.
+    /// Returns true if the local server was elected with a configuration that may be stale. Publishing that
+    /// configuration would undo a committed change.
     pub(super) fn is_disputed_leader(&self) -> bool {
         self.local.is_leader && self.leadership.is_none()
     }
@@ -105,7 +107,7 @@ impl Agreement {
         })
     }
 
-    /// Returns the lasting problems, each with its fix.
+    /// Returns the persistent problems, each with its fix.
     pub(super) fn troubles(&self) -> Vec<String> {
         let View { node_id, voters, .. } = &self.local;
         if self.is_disputed_leader() && !self.is_in_majority() {
@@ -141,7 +143,7 @@ impl Agreement {
         }
     }
 
-    /// True if more than half of the responding members, including the local one, have the local configuration.
+    /// Returns true if more than half of the responding members, including the local one, have the local configuration.
     fn is_in_majority(&self) -> bool {
         let differing = self.views().filter(|view| view.voters != self.local.voters).count();
         2 * differing <= self.views().count()
@@ -152,7 +154,7 @@ impl Agreement {
     }
 }
 
-/// The message for a change that `leader` accepted and did not commit.
+/// Returns the message for a change that `leader` accepted and did not commit.
 pub(super) fn uncommitted_change(leader: u16) -> String {
     format!(
         "a membership change was accepted but not committed, probably because followers lost their Raft logs in a restart; \

@@ -1,10 +1,12 @@
-//! The ids that etcd computes of a new cluster: they follow from its token and its members' peer URLs, so that a founding has one
-//! (`server/etcdserver/api/membership`: a member's id is a SHA-1 over its URLs and the token, the cluster's one over its
-//! members' ids; the first eight bytes each).
+//! Computes the id that etcd assigns to a new cluster. It depends only on the cluster token and the members' peer URLs,
+//! so it can be predicted from the initial configuration.
+//!
+//! As in `server/etcdserver/api/membership`, a member's id is the first eight bytes of a SHA-1 over its URLs and the
+//! token, and the cluster's id is the first eight bytes of a SHA-1 over the member ids.
 
 use sha1::{Digest as _, Sha1};
 
-/// The id of the cluster whose members have one of these peer URLs each.
+/// Returns the id of a new cluster with this token and one member for each of these peer URLs.
 pub(super) fn cluster(urls: impl Iterator<Item = String>, token: &str) -> u64 {
     let mut members: Vec<u64> =
         urls.map(|url| first(Sha1::new().chain_update(url).chain_update(token))).collect();

@@ -27,7 +27,7 @@ use crate::{
     },
 };
 
-/// Timeout of one read. Three fit into the time for an answer.
+/// Timeout for one read request. Three of them fit into the timeout for a poll.
 const READ_TIMEOUT: Duration = Duration::from_millis(1_300);
 const METRICS: &str = "/metrics";
 const NO_LEADER: &str = "it has no leader: start a majority of the members, and look at its log";
@@ -84,7 +84,7 @@ impl Local {
         })
     }
 
-    /// Reads the state of a member that could not serve a login, for the reason in `login`.
+    /// Reads the member's state from `/metrics` after a login failed with the error `login`.
     async fn by_metrics(&self, login: AskError, known: &[ServerId]) -> Result<Answer, AskError> {
         let invalid = |problem: &str| self.error(METRICS, Fault::not_understood(problem));
         let is_learner = is_refusal(&login, "not supported for learner");
@@ -122,7 +122,7 @@ impl Local {
         })
     }
 
-    /// Identifies a member whose client port is not being served, as `unserved` says.
+    /// Identifies the member through its peer port, after the client port failed with the error `unserved`.
     async fn by_peer_port(&self, unserved: AskError) -> Result<Answer, AskError> {
         let leaderless = || self.error("", Fault::Leaderless);
         let (group, members) = match self.peer_list().await {
@@ -157,8 +157,8 @@ impl Local {
         Ok(members)
     }
 
-    /// The list from a learner's peer port, or the learner alone if that port rejects the agent. A list without voters is never
-    /// reported to other agents.
+    /// Returns the member list from a learner's peer port, or only the learner itself if that port rejects the agent. A
+    /// list without voters is never reported to other agents.
     async fn learner_members(
         &self,
         identity: &Identity,
@@ -183,7 +183,8 @@ impl Local {
         }
     }
 
-    /// True if `--server` names this host or the advertised one, so that the advertised peer address is that server's.
+    /// Returns true if `--server` names this host or the advertised one, so that the advertised peer address belongs to
+    /// that server.
     async fn is_on_advertised_host(&self) -> bool {
         let url = self.session.client.url();
         if self.address.iter().flat_map(|address| Url::of_port(address)).any(|peer| peer.host == url.host) {
@@ -209,7 +210,7 @@ impl Local {
         header.identity().ok_or_else(missing)
     }
 
-    /// An error of the client port.
+    /// Builds the error for a failed request to the client port.
     pub(super) fn error(&self, path: &str, fault: Fault) -> AskError {
         self.session.client.fault(path, fault)
     }

@@ -92,7 +92,7 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// The responding member; `None` if an id is missing, which protobuf decodes as zero.
+    /// Returns the identity of the responding member; `None` if an id is missing, which protobuf decodes as zero.
     pub(super) fn identity(&self) -> Option<Identity> {
         (self.cluster_id != 0 && self.member_id != 0)
             .then(|| Identity { group: hex(self.cluster_id), member: hex(self.member_id) })
@@ -178,7 +178,7 @@ fn number<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u64, D::E
 mod tests {
     use super::*;
 
-    /// As etcd 3.4.23 answers.
+    /// A status response captured from etcd 3.4.23.
     const STATUS_ANSWER: &str = r#"{"header":{"cluster_id":"18442473120952679702","member_id":"15755076947241765032",
         "revision":"1","raft_term":"2"},"version":"3.4.23","dbSize":"20480","leader":"15755076947241765032","raftIndex":"4",
         "raftTerm":"2","raftAppliedIndex":"4","dbSizeInUse":"16384"}"#;

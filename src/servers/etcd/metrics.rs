@@ -1,4 +1,4 @@
-//! A member's state from `/metrics`, for when `Status` needs a login that the member cannot serve.
+//! Reads a member's state from `/metrics`, as a fallback when `Status` requires a login that the member cannot process.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +39,8 @@ impl Metrics {
         })
     }
 
-    /// The cluster that agents have reported for this member or its peers, if they agree. Members only connect within one cluster.
+    /// Returns the cluster id that agents have reported for this member or its peers, if the reports agree. Members
+    /// only connect within one cluster.
     pub(super) fn cluster(&self, known: &[ServerId]) -> Option<String> {
         let cluster = |id: &ServerId| {
             let id = id.to_string();

@@ -1,4 +1,4 @@
-//! Requests to peer ports, whose scheme and certificates are independent of the client port's.
+//! Sends requests to etcd peer ports, whose scheme and certificates are independent of the client port's.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    /// Uses the certificates of `client`, but never its password.
+    /// Creates a peer client that uses the certificates of `client`, but never its password.
     pub(super) fn new(client: Client) -> Self {
         Self { client, urls: watch::Sender::new(Vec::new()) }
     }
@@ -35,7 +35,8 @@ impl Peers {
         members.into_iter().map(ServerMember::from).collect()
     }
 
-    /// The peer URL for `address`, with its listed scheme, else that of the other members, else that of the client port.
+    /// Returns the peer URL for `address`. The scheme is taken from its entry in the member list, else from the other
+    /// members, else from the client port.
     pub(super) fn url(&self, address: &str) -> String {
         let urls = self.urls.borrow();
         let mut listed = urls.iter().filter_map(|url| url.split_once("://"));
@@ -44,7 +45,8 @@ impl Peers {
         format!("{}://{address}", found.map_or(guess, |(scheme, _)| scheme))
     }
 
-    /// The cluster id and member list from the local peer port. Its scheme may not be known yet, so both are tried.
+    /// Fetches the cluster id and member list from the local peer port. Its scheme may not be known yet, so both are
+    /// tried.
     pub(super) async fn local(
         &self,
         address: &str,

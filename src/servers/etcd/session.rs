@@ -124,7 +124,7 @@ impl Session {
     }
 }
 
-/// True if etcd refused with a message that contains `text`.
+/// Returns true if etcd refused a request with a message that contains `text`.
 pub(super) fn is_refusal(error: &AskError, text: &str) -> bool {
     matches!(&error.fault, Fault::Refused(message) if message.contains(text))
 }

@@ -1,6 +1,8 @@
-//! The ids, the peer URLs and the last entry in etcd's write-ahead log. Each of its files begins with a record of its checksum and one of its metadata: the member
-//! and the cluster (`server/storage/wal`: a record's length in eight bytes, little-endian, the highest with the padding,
-//! then a protobuf message of a type, a checksum and data).
+//! Reads the member and cluster ids, the peer URLs and the last entry index from etcd's write-ahead log (WAL).
+//!
+//! Each WAL file begins with a checksum record and a metadata record that holds the two ids. A record
+//! (`server/storage/wal`) is an eight-byte little-endian length, whose top byte encodes the padding, followed by a
+//! protobuf message with a type, a checksum and data.
 
 use std::{
     fs::{self, File},
@@ -13,16 +15,16 @@ use serde_json::Value;
 
 use super::super::driver::{DataError, DataPlace};
 
-/// The types of the first two records.
+/// The types of the first two records in a WAL file.
 const CHECKSUM: u64 = 4;
 const METADATA: u64 = 1;
-/// The types of records that have an index: an entry, and a snapshot that takes the place of all before it.
+/// The record types that carry a Raft index: a log entry, and a snapshot that replaces all earlier entries.
 const ENTRY: u64 = 2;
 const SNAPSHOT: u64 = 5;
-/// Bytes of the beginning of a file: both records take a hundred.
+/// Number of bytes read from the start of a WAL file to find the ids. The first two records take about a hundred.
 const BEGINNING: u64 = 4_096;
 
-/// `raftpb.EntryConfChange`.
+/// The Raft entry type of a configuration change, `raftpb.EntryConfChange`.
 const CONF_CHANGE: u64 = 1;
 
 #[derive(Deserialize)]
@@ -31,14 +33,14 @@ struct Member {
     urls: Vec<String>,
 }
 
-/// The ids of a server's data.
+/// The member id and cluster id recorded in etcd's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Ids {
     pub(super) member: u64,
     pub(super) cluster: u64,
 }
 
-/// The ids in the log in `dir`; `None` if there is none, which etcd takes for a blank data directory.
+/// Reads the ids from the WAL in `dir`. Returns `None` if there is no WAL, which etcd treats as having no data.
 pub(super) fn identity(dir: &Path) -> Result<Option<Ids>, DataError> {
     let Some(first) = files(dir)?.into_iter().min() else { return Ok(None) };
     let mut bytes = Vec::new();
@@ -48,20 +50,21 @@ pub(super) fn identity(dir: &Path) -> Result<Option<Ids>, DataError> {
     ids(&bytes).map(Some).ok_or_else(|| DataError { path: first.clone(), problem: problem() })
 }
 
-/// The index of the last entry in the log in `dir`; `None` if there is none.
+/// Returns the index of the last entry in the WAL in `dir`; `None` if there is no WAL.
 pub(super) fn last_entry(dir: &Path) -> Result<Option<u64>, DataError> {
     let Some(last) = files(dir)?.into_iter().max() else { return Ok(None) };
     let file = File::open(&last).map_err(DataError::at(&last))?;
-    // Its name says which entry was to be its first: of one that was begun just now, nothing else does.
+    // The file name gives the index of its first entry. For a newly created file, that is the only source of an index.
     let begins_with = last.file_stem().and_then(|name| name.to_str()?.split_once('-'));
     let begins_with = begins_with.and_then(|(_, index)| u64::from_str_radix(index, 16).ok());
     Ok(Some(last_index(BufReader::new(file), begins_with.unwrap_or_default().saturating_sub(1))))
 }
 
 impl DataPlace {
-    /// The member's id and peer URLs; `None` if the data does not record them.
+    /// Returns the etcd member's id and peer URLs; `None` if the data does not record them.
     ///
-    /// Like etcd at startup, this takes the members from the newest snapshot and replays the configuration changes in the log.
+    /// Like etcd at startup, this takes the members from the newest snapshot and replays the configuration changes in
+    /// the log.
     ///
     /// # Errors
     /// The log cannot be read.
@@ -84,13 +87,14 @@ impl DataPlace {
     }
 }
 
-/// The member in the context of a `raftpb.ConfChange`. Promotions and removals carry no URLs.
+/// Extracts member `id` from the context of a `raftpb.ConfChange` entry. Promotions and removals carry no URLs.
 fn in_entry(entry: &[u8], id: u64) -> Option<Member> {
     let change = field(entry, 4).filter(|change| number(change, 3) == Some(id))?;
     serde_json::from_slice(field(change, 4)?).ok()
 }
 
-/// The index of the newest snapshot, and the member in it. Its payload is the v2 store as JSON.
+/// Returns the index of the newest snapshot, and member `id` as recorded in it. The snapshot's payload is the v2 store
+/// as JSON.
 fn in_snapshot(dir: &Path, id: u64) -> Option<(u64, Member)> {
     let paths = fs::read_dir(dir).ok()?.flatten().map(|entry| entry.path());
     let file = fs::read(paths.filter(|path| path.extension().is_some_and(|it| it == "snap")).max()?).ok()?;
@@ -101,7 +105,7 @@ fn in_snapshot(dir: &Path, id: u64) -> Option<(u64, Member)> {
     Some((number(field(snapshot, 2)?, 2)?, member))
 }
 
-/// The bytes in a field of a protobuf message.
+/// Returns the contents of a length-delimited field of a protobuf message.
 fn field(message: &[u8], wanted: u64) -> Option<&[u8]> {
     fields(message).find_map(|field| match field {
         Field::Bytes(number, bytes) if number == wanted => Some(bytes),
@@ -109,13 +113,14 @@ fn field(message: &[u8], wanted: u64) -> Option<&[u8]> {
     })
 }
 
-/// The index after all records of a file, the last of which may be cut short; `before` is that before them.
+/// Returns the last Raft index in a WAL file, ignoring a truncated final record. `before` is the last index before this
+/// file.
 fn last_index(mut log: impl Read, before: u64) -> u64 {
     let (mut last, mut bytes) = (before, Vec::new());
-    // The rest of a file is filled with zeros in advance, which are no record.
+    // The rest of the file is preallocated with zeros, which do not parse as a record.
     while let Some((kind, data)) = next(&mut log, &mut bytes) {
         match kind {
-            // An entry that was never committed may have been replaced by another one.
+            // The index can go backwards, because an uncommitted entry may have been overwritten.
             ENTRY => last = number(data, 3).unwrap_or(last),
             SNAPSHOT => last = last.max(number(data, 1).unwrap_or_default()),
             _ => {}
@@ -135,7 +140,7 @@ fn next<'a>(log: &mut impl Read, bytes: &'a mut Vec<u8>) -> Option<(u64, &'a [u8
     record(&mut bytes.as_slice())
 }
 
-/// The files of the log in `dir`, whose names follow each other.
+/// Lists the WAL files in `dir`. Sorting them by name puts them in log order.
 fn files(dir: &Path) -> Result<Vec<PathBuf>, DataError> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
@@ -152,7 +157,7 @@ fn files(dir: &Path) -> Result<Vec<PathBuf>, DataError> {
     Ok(files)
 }
 
-/// The ids at the beginning of a file of the log.
+/// Parses the member and cluster ids from the start of a WAL file.
 fn ids(mut bytes: &[u8]) -> Option<Ids> {
     let (kind, _) = record(&mut bytes)?;
     let (next, metadata) = record(&mut bytes)?;
@@ -163,7 +168,7 @@ fn ids(mut bytes: &[u8]) -> Option<Ids> {
     (member != 0 && cluster != 0).then_some(Ids { member, cluster })
 }
 
-/// Takes the next record off `bytes`: its type, and its data, which may be empty.
+/// Consumes the next record from `bytes`, and returns its type and its data, which may be empty.
 fn record<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
     let (head, rest) = bytes.split_first_chunk::<8>()?;
     let (length, padding) = lengths(*head)?;
@@ -172,14 +177,14 @@ fn record<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
     Some((number(message, 1)?, field(message, 3).unwrap_or_default()))
 }
 
-/// The lengths of a record's message and of the padding behind it.
+/// Decodes a record header into the lengths of the message and of the padding after it.
 fn lengths(head: [u8; 8]) -> Option<(usize, usize)> {
     let [.., last] = head;
     let length = usize::try_from(u64::from_le_bytes(head) & ((1 << 56) - 1)).ok()?;
     Some((length, if last & 0x80 == 0 { 0 } else { usize::from(last & 7) }))
 }
 
-/// The number in a field of a protobuf message.
+/// Returns the value of a varint field of a protobuf message.
 fn number(message: &[u8], wanted: u64) -> Option<u64> {
     fields(message).find_map(|field| match field {
         Field::Number(number, value) if number == wanted => Some(value),
@@ -187,13 +192,13 @@ fn number(message: &[u8], wanted: u64) -> Option<u64> {
     })
 }
 
-/// A field of a protobuf message, with its number.
+/// A field of a protobuf message: its field number and its value.
 enum Field<'a> {
     Number(u64, u64),
     Bytes(u64, &'a [u8]),
 }
 
-/// The fields of a message, up to the first that does not read.
+/// Iterates over the fields of a protobuf message, stopping at the first that cannot be decoded.
 fn fields(mut message: &[u8]) -> impl Iterator<Item = Field<'_>> {
     std::iter::from_fn(move || {
         let tag = varint(&mut message)?;
@@ -211,7 +216,7 @@ fn fields(mut message: &[u8]) -> impl Iterator<Item = Field<'_>> {
     })
 }
 
-/// Takes a number of seven bits a byte off `bytes`.
+/// Consumes a protobuf varint from `bytes`.
 fn varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0_u64;
     for shift in (0..64).step_by(7) {
@@ -229,7 +234,7 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// The beginning of a log that etcd 3.4.23 wrote.
+    /// The start of a WAL file written by etcd 3.4.23.
     const REAL: [u8; 56] = [
         0x04, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x84, 0x08, 0x04, 0x10, 0x00, 0x00, 0x00, 0x00, 0x00, 0x20,
         0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x08, 0x01, 0x10, 0x9f, 0xb4, 0xe5, 0xfc, 0x05, 0x1a, 0x16,
@@ -246,7 +251,7 @@ mod tests {
         }
     }
 
-    /// A record with a number of its own in the field `at`, padded as etcd does.
+    /// Builds a WAL record of type `kind` whose data has `number` in field `at`, aligned as etcd does.
     fn numbered(kind: u8, at: u8, number: u8) -> Vec<u8> {
         let message = [0x08, kind, 0x10, 0x00, 0x1a, 0x02, at << 3, number];
         [&[8, 0, 0, 0, 0, 0, 0, 0], &message[..]].concat()
@@ -279,7 +284,7 @@ mod tests {
         for at in 0..REAL.len() {
             let mut bytes = REAL;
             bytes[at] ^= 0xff;
-            // Whatever it finds, it ends.
+            // The result does not matter, as long as parsing terminates.
             ids(&bytes);
         }
     }

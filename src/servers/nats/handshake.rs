@@ -42,7 +42,8 @@ pub(super) struct ServerInfo {
 pub(super) struct Dialer {
     pub(super) url: Url,
     files: TlsFiles,
-    /// Remembered because the server logs an error for each attempt in the wrong order.
+    /// True if the server expects the TLS handshake before `INFO`. This is remembered because the server logs an error
+    /// for each attempt in the wrong order.
     is_tls_first: AtomicBool,
 }
 

@@ -14,7 +14,7 @@ const LETTERS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmno
 /// A follower is down after this long without contact. Heartbeats are sent every second.
 const UP_WITHIN: Duration = Duration::from_secs(4);
 
-/// The peer id of a member: a hash of its name (`getHash` in `server/events.go`).
+/// Returns the peer id of a member, which is a hash of its name (`getHash` in `server/events.go`).
 pub(super) fn member_id(name: &str) -> String {
     let letter =
         |byte: &u8| char::from(LETTERS.get(usize::from(*byte) % LETTERS.len()).copied().unwrap_or(b'0'));
@@ -49,11 +49,11 @@ pub(super) struct Peer {
     pub(super) name: String,
     #[serde(rename = "peer")]
     pub(super) id: String,
-    /// True if it has the whole Raft log.
+    /// True if the follower has the whole Raft log.
     pub(super) current: bool,
     /// Nanoseconds since the last contact, or 0 if there was none. Since 2.11.11, each election resets it to 0.
     active: u64,
-    /// Set only minutes after a crash.
+    /// True if the leader considers the follower offline. NATS sets this only minutes after a crash.
     #[serde(default)]
     offline: bool,
 }
@@ -66,14 +66,14 @@ pub(super) struct ClientAddress {
 }
 
 impl Peer {
-    /// True if the leader has heard from this peer recently.
+    /// Returns true if the leader has heard from this peer recently.
     pub(super) fn is_active(&self) -> bool {
         !self.offline && self.active != 0 && Duration::from_nanos(self.active) < UP_WITHIN
     }
 }
 
 impl Group {
-    /// The leader and its followers.
+    /// Returns the leader and its followers as cluster members.
     pub(super) fn members(self) -> Vec<ServerMember> {
         let followers = self.replicas.into_iter().map(|peer| {
             let (is_named, is_up) = (member_id(&peer.name) == peer.id, peer.is_active());
@@ -83,7 +83,7 @@ impl Group {
     }
 }
 
-/// A member whose address is not known yet.
+/// Builds a voting member whose address is not known yet.
 pub(super) fn voter(name: String, is_up: bool) -> ServerMember {
     ServerMember {
         member: name.clone(),

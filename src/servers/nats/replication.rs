@@ -44,7 +44,7 @@ struct Consumer {
 
 #[derive(Debug, Deserialize)]
 struct Config {
-    /// 0 for a consumer that uses the default.
+    /// The configured number of replicas; 0 for a consumer that uses the default.
     num_replicas: usize,
     durable_name: Option<String>,
 }
@@ -154,7 +154,7 @@ impl Inventory {
         })
     }
 
-    /// The single-replica streams that `server` holds, each with whether it is already being moved.
+    /// Returns the single-replica streams that `server` holds, each with whether it is already being moved.
     pub(super) fn unreplicated_on(&self, server: &str) -> Vec<(&AssetName, bool)> {
         let streams = self.0.iter().filter(|(name, _)| name.consumer.is_none());
         let held = streams.filter(|(_, asset)| asset.replicas == 1 && asset.positions.contains_key(server));
@@ -167,7 +167,7 @@ impl Asset {
         self.positions.get(&self.group.as_ref()?.leader).copied()
     }
 
-    /// During a move, the group has both the old and the new peers.
+    /// Returns true if the asset is being moved, which shows as a group with both the old and the new peers.
     fn is_moving(&self) -> bool {
         self.group.as_ref().is_some_and(|group| group.replicas.len() >= self.replicas)
     }
@@ -230,7 +230,8 @@ mod tests {
         now.first_problem(earlier, &members.chars().map(String::from).collect())
     }
 
-    /// A three-replica stream with a durable consumer, led by `a`, with copies at these positions.
+    /// Builds an inventory of one three-replica stream with a durable consumer, led by `a`, with copies at these
+    /// positions.
     fn inventory(copies: &[(&str, u64)], edit: impl Fn(&str, &mut Value)) -> Inventory {
         let peer =
             |(name, _): &(&str, u64)| json!({"name": name, "peer": name, "current": true, "active": 1});

@@ -1,23 +1,25 @@
-//! The user as which an agent speaks to the NATS beside it: an nkey, of which the public half stands in the server's configuration.
+//! Implements the nkey user with which the agent authenticates to the local NATS server. The server's configuration
+//! lists the public key.
 
 use data_encoding::{BASE32_NOPAD, BASE64URL_NOPAD};
 use ed25519_dalek::{Signer as _, SigningKey};
 
 use crate::signing::NodeKey;
 
-/// First byte of a user's public key, which makes `U` its first letter.
+/// The prefix byte of a user's public nkey, which makes the encoded key begin with `U`.
 const PREFIX: u8 = 20 << 3;
 
-/// A user of NATS.
+/// A NATS user, identified by an nkey (an Ed25519 key pair).
 pub(super) struct User(SigningKey);
 
 impl User {
-    /// The user of the agent with this key. NATS chooses what it signs, so that it is no word of that agent.
+    /// Derives the NATS user from the agent's key. A separate key is needed because NATS chooses the data to sign, and
+    /// such a signature must not be valid as a statement by the agent.
     pub(super) fn of(key: &NodeKey) -> Self {
         Self(SigningKey::from_bytes(&key.derive("nats")))
     }
 
-    /// The public key as NATS writes it.
+    /// Returns the public key in the nkey text format.
     pub(super) fn name(&self) -> String {
         let mut bytes = vec![PREFIX];
         bytes.extend(self.0.verifying_key().as_bytes());
@@ -26,7 +28,7 @@ impl User {
         BASE32_NOPAD.encode(&bytes)
     }
 
-    /// The answer to the number that the server draws for a connection.
+    /// Signs the nonce that the server sends for a new connection.
     pub(super) fn sign(&self, nonce: &str) -> String {
         BASE64URL_NOPAD.encode(&self.0.sign(nonce.as_bytes()).to_bytes())
     }
@@ -38,7 +40,7 @@ impl std::fmt::Debug for User {
     }
 }
 
-/// The checksum of nkeys: CRC-16/XMODEM.
+/// Computes the checksum that nkeys use, CRC-16/XMODEM.
 fn crc16(bytes: &[u8]) -> u16 {
     bytes.iter().fold(0, |crc, byte| {
         (0..8).fold(
@@ -56,7 +58,7 @@ mod tests {
 
     #[test]
     fn names_have_the_checksum_of_nkeys() {
-        // The check value of the catalogue of checksums.
+        // The standard check value from the CRC catalogue.
         assert_eq!(crc16(b"123456789"), 0x31c3);
         let name = User(SigningKey::from_bytes(&[7; 32])).name();
         assert!(name.starts_with('U') && name.len() == 56, "{name}");

@@ -73,7 +73,8 @@ async fn dial(url: &Url) -> Result<TcpStream, Fault> {
     Ok(socket)
 }
 
-/// A hidden node that asks its peer for a name. The peer reuses these names, so its atom table does not grow.
+/// Creates a hidden Erlang node that asks its peer to assign it a name. The peer reuses these names, so its atom table
+/// does not grow.
 fn local_node() -> Result<LocalNode, Fault> {
     let name = NodeName::new("agent", "localhost").map_err(Fault::not_understood)?;
     let mut node = LocalNode::new(name, Creation::random());
@@ -84,8 +85,8 @@ fn local_node() -> Result<LocalNode, Fault> {
     Ok(node)
 }
 
-/// A plain-text node reads a TLS greeting as the start of a long message and waits, so it looks hung. This tells the two apart
-/// with the first handshake message, which does not involve the cookie.
+/// Detects a node that does not use TLS. Such a node reads a TLS greeting as the start of a long message and waits, so
+/// it looks hung. The check sends only the first handshake message, which does not involve the cookie.
 async fn detect_plain_text(url: &Url) -> Option<Fault> {
     tokio::time::sleep(STALLED_AFTER).await;
     let mut handshake = ClientSideHandshake::new(Compat(dial(url).await.ok()?), local_node().ok()?, "");

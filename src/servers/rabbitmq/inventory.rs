@@ -57,7 +57,8 @@ impl Inventory {
         Ok(Self { members, ..node.evaluate(include_str!("inventory.erl"), &input).await? })
     }
 
-    /// The number of replicas that `group` should have. It follows from the server's state alone, so any agent can resume a repair.
+    /// Returns the number of replicas that `group` should have. It follows from the server's state alone, so any agent
+    /// can resume a repair.
     pub(super) fn target(&self, group: &Group) -> usize {
         let count = group.replicas.len();
         let default = match group.kind {
@@ -70,12 +71,13 @@ impl Inventory {
         group.size.unwrap_or(default).min(self.members.len()).max(1)
     }
 
-    /// True if `group` is short of a replica and a node is available to hold it.
+    /// Returns true if `group` is short of a replica and a node is available to hold it.
     pub(super) fn needs_replica(&self, group: &Group) -> bool {
         group.replicas.len() < self.target(group) && !self.available.is_subset(&group.replicas)
     }
 
-    /// Replicas on unavailable members are ignored, so that one stopped node does not make the others unhealthy.
+    /// Reports whether all queues and streams are fully replicated. Replicas on unavailable members are ignored, so
+    /// that one stopped node does not make the others unhealthy.
     pub(super) fn replication(&self) -> Replication {
         let mut problems = self.groups.iter().filter_map(|group| self.problem(group));
         match (problems.next(), problems.count()) {
@@ -101,12 +103,12 @@ impl Inventory {
 }
 
 impl Group {
-    /// The in-sync replicas on nodes other than `node`.
+    /// Returns the in-sync replicas on nodes other than `node`.
     pub(super) fn survivors<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a String> {
         self.in_sync.iter().filter(move |other| *other != node)
     }
 
-    /// True if a majority of the replicas is in sync without `node`.
+    /// Returns true if a majority of the replicas is in sync without `node`.
     pub(super) fn tolerates_loss_of(&self, node: &str) -> bool {
         self.survivors(node).count() * 2 > self.replicas.len()
     }

@@ -22,7 +22,7 @@ const PASS_THROUGH: u8 = 112;
 /// Characters of an Erlang exception that are reported.
 const MAX_ERROR: usize = 300;
 
-/// A connection to one node, invisible to the others.
+/// A connection to one RabbitMQ node. The agent connects as a hidden Erlang node, so the other nodes do not see it.
 pub(super) struct Node {
     /// The node's name, `rabbit@HOST`.
     pub(super) name: String,
@@ -95,7 +95,7 @@ impl Node {
         self.stream.flush().await
     }
 
-    /// Returns `None` for a keepalive.
+    /// Reads the next distribution message; `None` for a keepalive.
     async fn receive(&mut self) -> Result<Option<Message>, Fault> {
         let length = self.stream.read_u32().await.map_err(|error| broken(&error))? as usize;
         if length > MAX_MESSAGE {
@@ -113,7 +113,7 @@ impl Node {
     }
 }
 
-/// The syntax tree of an expression that scans, parses and evaluates `Source` with `Bindings`.
+/// Builds the syntax tree of an Erlang expression that scans, parses and evaluates `Source` with `Bindings`.
 fn interpreter() -> Term {
     let number = |value: i32| Term::from(FixInteger::from(value));
     let leaf = |kind, value| tuple([atom(kind), number(0), value]);

@@ -25,7 +25,7 @@ impl Status {
         node.evaluate(include_str!("status.erl"), &()).await
     }
 
-    /// The reason why the node named `me` is not serving as a cluster member.
+    /// Returns the reason, if any, why the node named `me` is not serving as a cluster member.
     pub(super) fn trouble(&self, me: &str) -> Option<&'static str> {
         if self.is_partitioned {
             Some("Mnesia reports a network partition; restart the nodes on the smaller side")
@@ -38,7 +38,8 @@ impl Status {
         }
     }
 
-    /// The first running node, if a majority is running. RabbitMQ has no cluster-wide leader, but all nodes agree on this one.
+    /// Returns the first running node by name, if a majority is running. RabbitMQ has no cluster-wide leader, but all
+    /// nodes agree on this one.
     pub(super) fn leader(&self) -> Option<&String> {
         self.running.first().filter(|_| self.running.len() * 2 > self.members.len())
     }

@@ -4,7 +4,8 @@ use std::{collections::BTreeMap, str::FromStr};
 
 use crate::servers::{driver::Fault, url};
 
-/// Replicas acknowledge every second, and the lag is in whole seconds.
+/// Maximum lag at which a replica still counts as streaming. Replicas acknowledge every second, and the lag is in whole
+/// seconds.
 const MAX_LAG_SECONDS: u64 = 2;
 
 /// The reply to `INFO`.
@@ -25,7 +26,7 @@ pub(super) enum Role {
     Master {
         accepts_writes: bool,
     },
-    /// `is_linked` becomes true only after the initial synchronisation.
+    /// A replica of `master`. `is_linked` becomes true only after the initial synchronisation.
     Replica {
         master: String,
         is_linked: bool,
@@ -36,7 +37,7 @@ pub(super) enum Role {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Replica {
     pub(super) address: String,
-    /// True if it is online and has acknowledged recently.
+    /// True if the replica is online and has acknowledged recently.
     pub(super) is_streaming: bool,
 }
 
@@ -92,18 +93,18 @@ impl Info {
         matches!(self.role, Role::Master { .. })
     }
 
-    /// True if this server has finished its initial synchronisation with `master` and is connected.
+    /// Returns true if this server has finished its initial synchronisation with `master` and is connected.
     pub(super) fn is_linked_to(&self, master: &Self) -> bool {
         matches!(self.role, Role::Replica { is_linked: true, .. })
             && self.replication_id == master.replication_id
     }
 
-    /// True if this server has every write that `master` had when it replied.
+    /// Returns true if this server has every write that `master` had when it replied.
     pub(super) fn has_caught_up_with(&self, master: &Self) -> bool {
         self.is_linked_to(master) && self.offset >= master.offset
     }
 
-    /// The addresses of the replicas that are receiving this server's writes.
+    /// Returns the addresses of the replicas that are receiving this server's writes.
     pub(super) fn streaming(&self) -> impl Iterator<Item = &String> {
         self.replicas.iter().filter(|replica| replica.is_streaming).map(|replica| &replica.address)
     }
@@ -120,7 +121,8 @@ impl Replica {
 }
 
 impl Monitor {
-    /// True if the Sentinel has discovered every streaming replica of `master`. It polls the master every ten seconds.
+    /// Returns true if the Sentinel has discovered every streaming replica of `master`. Sentinel polls the master every
+    /// ten seconds.
     pub(super) fn knows_replicas_of(&self, master: &Info) -> bool {
         master.streaming().all(|address| self.replicas.iter().any(|known| known.address == *address))
     }

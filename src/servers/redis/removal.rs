@@ -111,8 +111,8 @@ fn unless_down<T>(result: Result<T, AskError>) -> Result<Option<T>, AskError> {
     }
 }
 
-/// True if `sentinel` belongs to `member`: they share a host and, if that host has several members, their ports are as far apart
-/// as those of the local master and Sentinel.
+/// Returns true if `sentinel` belongs to `member`: they share a host and, if that host has several members, their ports
+/// are as far apart as those of the local master and Sentinel.
 fn belongs_to(sentinel: &str, member: &str, monitor: &Monitor, local_sentinel_port: u16) -> bool {
     let host = split(member).0;
     let mut servers = monitor.replicas.iter().chain([&monitor.master]);

@@ -1,4 +1,5 @@
-//! Data of a ZooKeeper: `DIR/version-2` holds a snapshot from its first start on, and `DIR/myid` the number of the server.
+//! Inspects ZooKeeper's files on disk. `DIR/version-2` holds a snapshot once the server has been started, and
+//! `DIR/myid` holds the server's id.
 
 use std::{
     collections::BTreeMap,
@@ -14,15 +15,17 @@ use crate::servers::driver::{DataError, Identity};
 /// Size limit of ZooKeeper's text files, as for all server configuration.
 const FILE_LIMIT: usize = 8 << 20;
 const SNAPSHOT: &str = "snapshot.";
-/// The setting by which a configuration names the file with the members, once there is one.
+/// The setting in ZooKeeper's configuration that names the dynamic configuration file, which lists the members once it
+/// exists.
 const MEMBERS: &str = "dynamicConfigFile=";
 
-/// The directory of the snapshots of a server whose data directory is `dir`.
+/// Returns the snapshot directory within the data directory `dir`.
 pub(super) fn snapshots(dir: &Path) -> PathBuf {
     dir.join("version-2")
 }
 
-/// The server whose data lies in `dir`; `None` if there is no snapshot, which ZooKeeper takes for a blank directory.
+/// Reads the identity of the server whose data is in `dir`. Returns `None` if there is no snapshot, which ZooKeeper
+/// treats as having no data.
 pub(super) fn identity(dir: &Path) -> Result<Option<Identity>, DataError> {
     let data = snapshots(dir);
     let entries = match fs::read_dir(&data) {
@@ -47,8 +50,9 @@ pub(super) fn identity(dir: &Path) -> Result<Option<Identity>, DataError> {
     Ok(Some(Identity { group: String::new(), member: id.to_string() }))
 }
 
-/// The file with the members that belongs to this configuration, if any of them has another address there than here, with those of here.
-/// None while there is no configuration: it is written for the present addresses.
+/// Returns the path and updated contents of the file that lists the members for this configuration, if any member's
+/// address there differs from `addresses`. Returns `None` if the configuration does not exist yet, because it will be
+/// written with the current addresses.
 pub(super) fn readdressed(
     configuration: &Path,
     addresses: &BTreeMap<u16, &str>,

@@ -1,4 +1,5 @@
-//! The members of a ZooKeeper as it writes them: `server.ID=HOST:PORT:ELECTION[|…][:ROLE][;[ADDRESS:]CLIENTS]`.
+//! Parses and formats ZooKeeper's member list, whose lines have the form
+//! `server.ID=HOST:PORT:ELECTION[|…][:ROLE][;[ADDRESS:]CLIENTS]`.
 
 use std::{fmt, str::FromStr};
 
@@ -9,7 +10,7 @@ use crate::{
     servers::{driver::ServerMember, kind::DefaultEndpoint, url::authority},
 };
 
-/// The port by which members know each other.
+/// The quorum port, whose address identifies a member.
 pub(super) const PEER: DefaultEndpoint = DefaultEndpoint { names: &["peer", "zk-peer"], port: 2888 };
 /// The port on which the members elect their leader.
 pub(super) const ELECTION: DefaultEndpoint =
@@ -19,12 +20,12 @@ pub(super) const CLIENT: DefaultEndpoint = DefaultEndpoint { names: &["client", 
 const OBSERVER: &str = "observer";
 const PARTICIPANT: &str = "participant";
 
-/// The answer to `conf`, as far as it is about the members.
+/// The membership information in the reply to `conf`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct List {
-    /// The member that answers.
+    /// The id of the responding member.
     pub(super) me: u16,
-    /// Version of the list: the transaction that made it.
+    /// The version of the configuration, which is the id of the transaction that created it.
     pub(super) version: u64,
     pub(super) servers: Vec<Server>,
     /// The local plain client port, if there is one. It is assumed for members whose line has none.
@@ -35,18 +36,18 @@ pub(super) struct List {
     has_groups: bool,
 }
 
-/// One line of the list.
+/// One member: a `server.ID=…` line of the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Server {
     pub(super) id: u16,
-    /// Addresses at which other members reach it; several if it has several networks.
+    /// The member's peer addresses. There are several if it is on several networks.
     pub(super) places: Vec<Place>,
     pub(super) votes: bool,
-    /// Address and port, or port alone, of its clients.
+    /// The member's client port, optionally preceded by an address.
     pub(super) clients: Option<String>,
 }
 
-/// One address of a member, with its two ports.
+/// One peer address of a member, with its quorum and election ports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) host: Host,
@@ -55,12 +56,12 @@ pub(super) struct Place {
 }
 
 impl List {
-    /// The member of this id.
+    /// Returns the member with this id.
     pub(super) fn server(&self, id: u16) -> Option<&Server> {
         self.servers.iter().find(|server| server.id == id)
     }
 
-    /// The address at which other hosts reach a member's plain or TLS client port.
+    /// Returns the address at which other hosts reach a member's plain or TLS client port.
     pub(super) fn client_address(&self, server: &Server, is_secure: bool) -> Option<(Host, u16)> {
         let peer = server.places.first()?.host.clone();
         let (host, port) = match server.clients.as_deref().map(|it| it.rsplit_once(':').ok_or(it)) {
@@ -78,8 +79,8 @@ impl List {
         Some((host, self.secure_client_port.filter(|_| is_secure).or(port)?))
     }
 
-    /// The whole configuration after a change, if `joining` has no plain client port: an incremental `reconfig` rejects such a line.
-    /// A hierarchical quorum is never replaced, because that would drop its groups.
+    /// Returns the whole configuration after a change, if `joining` has no plain client port: an incremental `reconfig`
+    /// rejects such a line. A hierarchical quorum is never replaced, because that would drop its groups.
     pub(super) fn full_replacement(&self, joining: &Server, leaving: Option<u16>) -> Option<String> {
         if joining.clients.is_some() || self.has_groups {
             return None;
@@ -89,11 +90,11 @@ impl List {
         Some(lines.join(","))
     }
 
-    /// The line of a server that is to come, from what its agent announces. Where it listens for clients is told as of the member
-    /// that answers: on all its addresses, or on the one that is announced.
+    /// Builds the configuration line for a joining server from the endpoints that its agent advertises. The client port
+    /// is bound in the same way as on the responding member: on all interfaces, or only on the advertised address.
     ///
     /// # Errors
-    /// Its agent does not announce it; the error says what is missing.
+    /// Fails if the agent does not advertise a required endpoint. The message says which one.
     pub(super) fn newcomer(
         &self,
         number: u16,
@@ -134,12 +135,12 @@ fn is_loopback(host: &Host) -> bool {
 }
 
 impl Server {
-    /// True if others reach it at this address, `HOST:PORT`.
+    /// Returns true if `address` (`HOST:PORT`) is one of this member's peer addresses.
     pub(super) fn is_at(&self, address: &str) -> bool {
         self.places.iter().any(|place| authority(&place.host, place.peers) == address)
     }
 
-    /// The member at another address, `HOST:PORT`, with the ports for elections and clients that it has.
+    /// Returns this member with a new peer address (`HOST:PORT`), keeping its election and client ports.
     pub(super) fn moved(self, address: &str) -> Result<Self, String> {
         let before = self.places.first();
         let elections = before.map_or(0, |place| place.elections);
@@ -163,7 +164,7 @@ impl FromStr for List {
         };
         let none = |key: &str| format!("it names no {key}");
         let me = value("serverId").and_then(|id| id.parse().ok()).ok_or_else(|| none("serverId"))?;
-        // Missing from a list that was never changed and is none that others have taken over.
+        // The version is missing if the configuration has never been changed or adopted from other members.
         let version = value("version").map_or(Ok(0), |version| u64::from_str_radix(version, 16));
         let servers = answer.lines().filter(|line| line.starts_with("server.")).map(str::parse);
         let list = Self {
@@ -200,7 +201,7 @@ impl FromStr for Server {
     }
 }
 
-/// `HOST:PORT:ELECTION`.
+/// Parses a peer address of the form `HOST:PORT:ELECTION`.
 fn place(text: &str) -> Option<Place> {
     let (rest, elections) = text.rsplit_once(':')?;
     let Address { host, port } = rest.parse().ok()?;
@@ -237,7 +238,7 @@ impl From<&Server> for ServerMember {
 mod tests {
     use super::*;
 
-    /// As ZooKeeper 3.8.0 answers, and a member as 3.6 and later write one with two networks.
+    /// A `conf` reply from ZooKeeper 3.8.0, including a member with two networks in the format used since 3.6.
     const ANSWER: &str = "clientPort=2181\nsecureClientPort=-1\ndataDir=/data/version-2\nserverId=2\npeerType=0\nmembership: \n\
         server.1=10.0.0.1:2888:3888:participant;0.0.0.0:2181\nserver.2=zk-2:2888:3888:observer\n\
         server.3=[::1]:2888:3888|10.0.0.3:2888:3888:participant;2182\nversion=100000012";

@@ -13,19 +13,19 @@ const OP_CLOSE: i32 = -11;
 const OP_RECONFIGURE: i32 = 16;
 const OP_AUTHENTICATE: i32 = 100;
 const XID_AUTHENTICATE: i32 = -4;
-/// Time after which the server forgets a session that broke off.
+/// Session timeout, after which the server expires a session whose connection was lost.
 const SESSION_MS: i32 = 6_000;
 
-/// One change, made whole or not at all.
+/// One membership change, which ZooKeeper applies atomically.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Reconfiguration {
-    /// Lines of members that are new or change.
+    /// Configuration lines of the members to add or update.
     pub(super) joining: Option<String>,
-    /// Ids of members that go.
+    /// Ids of the members to remove.
     pub(super) leaving: Option<String>,
     /// All lines of the new configuration. If set, ZooKeeper ignores `joining` and `leaving`.
     pub(super) members: Option<String>,
-    /// Version that the list must still have.
+    /// The expected configuration version. The change fails if the current version differs.
     pub(super) version: u64,
 }
 
@@ -40,7 +40,7 @@ pub(super) async fn reconfigure(
 
 async fn make(port: &Port, password: Option<&str>, change: &Reconfiguration) -> Result<(), Fault> {
     let mut stream = port.connect().await?;
-    // Version of the protocol, last transaction seen, timeout, session, its password, whether reading is enough.
+    // The fields are: protocol version, last transaction seen, timeout, session id, session password, read-only flag.
     let greeting = Frame::default().int(0).long(0).int(SESSION_MS).long(0).bytes(&[0; 16]).flag(false);
     exchange(&mut stream, greeting).await?;
     if let Some(password) = password {
@@ -53,12 +53,12 @@ async fn make(port: &Port, password: Option<&str>, change: &Reconfiguration) -> 
     let frame =
         frame.text(joining.as_deref()).text(leaving.as_deref()).text(members.as_deref()).long(*version);
     let answer = exchange(&mut stream, frame).await?;
-    // The server forgets the session in any case.
+    // Ignore errors: the server expires the session anyway.
     exchange(&mut stream, Frame::default().int(2).int(OP_CLOSE)).await.ok();
     accepted(&answer)
 }
 
-/// A message, as it is written.
+/// A builder for a message in ZooKeeper's wire format.
 #[derive(Debug, Default)]
 struct Frame(Vec<u8>);
 
