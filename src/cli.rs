@@ -61,9 +61,10 @@ use crate::config::Options;
     version = env!("VERSION_WITH_COMMIT"),
     args_conflicts_with_subcommands = true,
     after_help = "Every flag has an environment variable (CHRONIK_AGENT_ and its name in capitals, with _ for -) and a \
-                  key of its name in the file of --config. A flag wins over the environment, both over the file.\n\n\
-                  Exit codes: 0 done, 1 failed, 2 nothing matched, 3 timed out, 4 a provider failed, 64 wrong usage or \
-                  configuration."
+                  key of the same name in the --config file. Flags override the environment, which overrides the \
+                  file.\n\n\
+                  Exit codes: 0 done, 1 failed, 2 nothing matched, 3 timed out, 4 a provider failed, 64 invalid usage \
+                  or configuration."
 )]
 pub struct Cli {
     /// The subcommand to run instead of the agent.

@@ -66,7 +66,7 @@ fn run_agent(options: Options) -> ExitCode {
     let (log, levels) = match log::subscriber::begin(config.log_format == LogFormat::Json, &config.log_level)
     {
         Ok(begun) => begun,
-        Err(error) => return fail(&format_args!("cannot start the thread of the log: {error}"), 1),
+        Err(error) => return fail(&format_args!("cannot start the logging thread: {error}"), 1),
     };
     for warning in sources.warnings() {
         tracing::warn!("possible configuration mistake: {warning}");
@@ -86,7 +86,7 @@ fn run_agent(options: Options) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            tracing::error!("the agent ends: {error}");
+            tracing::error!("the agent is exiting: {error}");
             if error.is_of_configuration() { USAGE.into() } else { ExitCode::FAILURE }
         }
     };

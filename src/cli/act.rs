@@ -62,8 +62,8 @@ pub(super) async fn leave(args: LeaveArgs, output: &mut Output<'_>) -> Result<Ou
     if args.for_good && myself.driver.is_none() {
         writeln!(
             output.err,
-            "this agent knows nothing of its server's members: start it with --server, or take the server off with its own tool \
-             and then leave without --for-good"
+            "this agent does not manage its server's membership: start it with --server, or remove the server with \
+             its own tool and then leave without --for-good"
         )?;
         return Ok(Outcome::Failed);
     }
@@ -71,12 +71,12 @@ pub(super) async fn leave(args: LeaveArgs, output: &mut Output<'_>) -> Result<Ou
         let timeout = humantime::format_duration(args.timeout);
         writeln!(
             output.err,
-            "timed out after {timeout}: the agent goes on, and its server is a member still"
+            "timed out after {timeout}: the agent keeps running, and its server is still a member"
         )?;
         return Ok(Outcome::TimedOut);
     }
     client.post_bytes("/v1/leave", Bytes::new()).await?;
-    writeln!(output.out, "the agent has left and stops")?;
+    writeln!(output.out, "the agent has left and is stopping")?;
     Ok(Outcome::Done)
 }
 
@@ -116,13 +116,14 @@ async fn votes(client: &Client, what: Healthy, output: &mut Output<'_>) -> Resul
     let mut problems = Vec::new();
     if !(known.established && known.me.is_some_and(|me| me.voter)) {
         problems
-            .push("it does not vote: see `chronik-agent bootstrap` and `chronik-agent voters`".to_owned());
+            .push("the local server is not a voter: \
+                see `chronik-agent bootstrap` and `chronik-agent voters`".to_owned());
     }
     if info.config.server.is_some() {
         problems.extend(server_problem(client.read_now("/v1/voters").await?, what));
     }
     if problems.is_empty() {
-        writeln!(output.out, "it votes")?;
+        writeln!(output.out, "the local server is a voter")?;
         return Ok(Outcome::Done);
     }
     writeln!(output.err, "{}", problems.join("\n"))?;

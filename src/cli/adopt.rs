@@ -46,7 +46,7 @@ pub(super) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
     };
     let meant: Vec<&api::Member> = members.members.iter().filter(is_meant).collect();
     if let Some(unknown) = args.voter.iter().find(|id| meant.iter().all(|member| member.id != **id)) {
-        writeln!(output.err, "no agent {unknown} is known: `chronik-agent members` lists those that are")?;
+        writeln!(output.err, "unknown agent {unknown}: `chronik-agent members` lists the known agents")?;
         return Ok(Outcome::Failed);
     }
     let names: Vec<String> = meant.iter().map(|member| member.name.to_string()).collect();
@@ -54,12 +54,14 @@ pub(super) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
     match known {
         None => writeln!(
             output.err,
-            "The servers beside {} are the voters of one cluster, which exists: all others join it, and none is created.",
+            "This registers the servers on {} as the voters of an existing cluster: all other servers will join it, \
+             and no new cluster will be bootstrapped.",
             names.join(", ")
         )?,
         Some(id) => writeln!(
             output.err,
-            "The servers beside {} are the voters of cluster {id} from now on: what was reported of its voters before counts no more.",
+            "This registers the servers on {} as the voters of cluster {id}, replacing all earlier reports of its \
+             voters.",
             names.join(", ")
         )?,
     }

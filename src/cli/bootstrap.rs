@@ -203,8 +203,8 @@ async fn complete(args: CompleteArgs, output: &mut Output<'_>) -> Result<Outcome
         let known = voter.name.as_ref().map(ToString::to_string).or(voter.id.map(|id| id.to_string()));
         writeln!(
             output.err,
-            "voter {} has no number: servers that know each other by numbers, such as Chronik and ZooKeeper, do not start \
-             without it; say it with --voter N=ID, beside all others",
+            "voter {} has no number: servers that use numeric ids, such as Chronik and ZooKeeper, do not start \
+             without one; set it with --voter N=ID, and list all other voters too",
             known.or_else(endpoint).unwrap_or_default()
         )?;
     }
@@ -221,15 +221,17 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
     if let Some(id) = args.cluster {
         writeln!(
             output.err,
-            "Cluster {id} is over then: nobody is told of it any more, and its servers wait until they are emptied."
+            "This retires cluster {id}: no server will be directed to it any more, and its servers will wait until \
+             their data directories are emptied."
         )?;
     } else {
         let cluster =
             known.cluster_id.map_or_else(|| "no cluster yet".to_owned(), |id| format!("cluster {id}"));
         writeln!(
             output.err,
-            "This agent knows {cluster}. It forgets that and every vote it gave, and starts over as a new node with \
-             another id. The server's data is not changed; a server that still has it reports its cluster again."
+            "This agent knows {cluster}. It will discard that state and all its bootstrap votes, and start over as a \
+             new node with a new id. The server's data is not changed; a server that still has it reports \
+             its cluster again."
         )?;
     }
     if !is_agreed(args.yes, output)? {
@@ -238,7 +240,7 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
     let ResetResponse { forgotten, answer } = client.post("/v1/bootstrap/reset", &request).await?;
     match (answer.new_id, args.cluster) {
         (Some(id), _) => writeln!(output.out, "the agent starts over as node {id}")?,
-        (None, Some(id)) => writeln!(output.out, "cluster {id} is over{}", reach(&client).await?)?,
+        (None, Some(id)) => writeln!(output.out, "cluster {id} is retired{}", reach(&client).await?)?,
         (None, None) if forgotten == Some(Forgotten::Rival) => {
             writeln!(output.out, "the other cluster is forgotten")?
         }
@@ -250,7 +252,7 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
 async fn retract(args: RetractArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let answer: Bootstrap = client.delete("/v1/bootstrap/established").await?;
-    writeln!(output.out, "the report is taken back; the decision is {}", answer.decision)?;
+    writeln!(output.out, "the report is retracted; the decision is {}", answer.decision)?;
     Ok(Outcome::Done)
 }
 
@@ -258,8 +260,8 @@ async fn resolve(args: ResolveArgs, output: &mut Output<'_>) -> Result<Outcome, 
     let client = args.at.client()?;
     writeln!(
         output.err,
-        "Cluster {} is kept, and every other one of this name is given up: their servers wait until they are emptied, and then \
-         join.",
+        "Cluster {} is kept, and all other clusters with the same name are retired: their servers will wait until \
+         their data directories are emptied, and then join it.",
         args.keep
     )?;
     if !is_agreed(args.yes, output)? {
@@ -274,14 +276,14 @@ async fn vouch(args: VouchArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
     let client = args.at.client()?;
     writeln!(
         output.err,
-        "{} counts no more until it is heard from. If it is only out of reach and has given a vote, two clusters may be founded: \
-         say this only of an agent that is gone for good.",
+        "Bootstrap will no longer count {} unless it responds again. If it is only unreachable and has already voted, \
+         this can cause a split brain: continue only if the agent is permanently gone.",
         args.gone
     )?;
     if !is_agreed(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
-    let done = format!("{} counts no more", args.gone);
+    let done = format!("{} is no longer counted", args.gone);
     speak(&client, "/v1/bootstrap/vouch", &VouchRequest { gone: args.gone }, &done, output).await
 }
 

@@ -37,7 +37,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// The connection could not be opened: nothing is listening, or the network blocks it.
-    #[error("cannot reach the agent at {at}: {error}: is it running? --http says where")]
+    #[error("cannot reach the agent at {at}: {error}: is it running? Set its address with --http")]
     Unreachable {
         /// The agent's address.
         at: HttpAddr,
@@ -45,7 +45,7 @@ pub enum ClientError {
         error: String,
     },
     /// The connection broke before the response was complete.
-    #[error("the agent at {at} broke off its answer: {error}: did it stop?")]
+    #[error("the agent at {at} closed the connection before completing its response: {error}: did it stop?")]
     Broken {
         /// The agent's address.
         at: HttpAddr,
@@ -73,7 +73,8 @@ pub enum ClientError {
         detail: String,
     },
     /// The response could not be parsed: the address belongs to another program or an incompatible version.
-    #[error("the answer of {at} to {path} is not that of a chronik-agent: {error}: --http says where it is")]
+    #[error("the response from {at} to {path} is not a chronik-agent response: {error}: set the agent's address with \
+        --http")]
     NotUnderstood {
         /// The agent's address.
         at: HttpAddr,

@@ -43,7 +43,7 @@ impl FromStr for Condition {
             Some(("members", count)) => count
                 .parse()
                 .map(Self::Members)
-                .map_err(|_| format!("`{count}` is no number of members; write members=3")),
+                .map_err(|_| format!("invalid number of members `{count}`; write members=3")),
             None | Some(_) => {
                 Err("write joined, members=N, quorum, bootstrap, established or vote".to_owned())
             }
@@ -128,9 +128,9 @@ impl Condition {
                 let waits = bootstrap.decision == DecisionName::Wait;
                 let votes = bootstrap.established && bootstrap.me.as_ref().is_some_and(|me| me.voter);
                 let (met, lack) = match self {
-                    Self::Vote => (votes, "the server here has no vote yet: see `chronik-agent voters`"),
+                    Self::Vote => (votes, "the local server is not a voter yet: see `chronik-agent voters`"),
                     Self::Established => {
-                        (bootstrap.established, "no server has reported yet that the cluster's group exists")
+                        (bootstrap.established, "no server has reported yet that the cluster has formed")
                     }
                     Self::Joined | Self::Members(_) | Self::Quorum | Self::Bootstrap => (!waits, ""),
                 };

@@ -91,10 +91,11 @@ impl Configuration {
         match files.cmp(&places) {
             std::cmp::Ordering::Equal => Ok(()),
             std::cmp::Ordering::Greater => Err(ExecError::Usage(
-                "--template makes a file: say with --output where to write it, once for each template",
+                "--template generates a file: give its path with --output, once for each template",
             )),
             std::cmp::Ordering::Less => Err(ExecError::Usage(
-                "--output needs --template chronik, zookeeper or a file of yours, one for each output",
+                "--output needs --template nats, rabbitmq, redis, sentinel, chronik, zookeeper or a template file, \
+                 one for each output",
             )),
         }
     }
@@ -222,7 +223,7 @@ impl Configuration {
             let kept = file::read_previous(path);
             if filled.is_ok_and(|text| text != kept) {
                 let path = path.display();
-                notes.push(format!("{path} is kept, since the server holds data: --rewrite writes it anew"));
+                notes.push(format!("{path} is kept, since the server holds data: --rewrite overwrites it"));
             }
             kept
         } else {

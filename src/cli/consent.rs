@@ -12,16 +12,16 @@ pub(super) fn is_agreed(yes: bool, output: &mut Output<'_>) -> io::Result<bool> 
     }
     let stdin = io::stdin();
     if !stdin.is_terminal() {
-        writeln!(output.err, "nothing is done: this is no terminal, so that --yes is needed")?;
+        writeln!(output.err, "nothing was changed: cannot ask for confirmation without a terminal; pass --yes")?;
         return Ok(false);
     }
-    write!(output.err, "Go on? [y/N] ")?;
+    write!(output.err, "Continue? [y/N] ")?;
     output.err.flush()?;
     let mut answer = String::new();
     io::Read::take(stdin.lock(), 1024).read_line(&mut answer)?;
     let agreed = matches!(answer.trim().to_lowercase().as_str(), "y" | "yes");
     if !agreed {
-        writeln!(output.err, "nothing is done")?;
+        writeln!(output.err, "nothing was changed")?;
     }
     Ok(agreed)
 }

@@ -85,7 +85,7 @@ pub(super) async fn run(args: DebugArgs, output: &mut Output<'_>) -> Result<Outc
     let size = text.len().div_ceil(1024);
     writeln!(
         output.out,
-        "{}: {size} KB, without secrets; it names members and their addresses",
+        "{}: {size} KB, without secrets; it contains member names and addresses",
         file.display()
     )?;
     Ok(Outcome::Done)

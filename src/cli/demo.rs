@@ -76,10 +76,10 @@ async fn watch(
     let page = nodes.first().map(|node| format!("in a browser: http://{}/ui", node.http()));
     let last = nodes.len().min(9);
     let hint = if keys.is_some() {
-        format!("press {last} to kill node-{last}, and again to bring it back; q ends all")
+        format!("press {last} to kill node-{last}, and again to bring it back; q quits")
     } else {
         let victim = nodes.last().map_or(0, Node::pid);
-        format!("try `kill -9 {victim}` to see the others notice; Ctrl-C ends all")
+        format!("try `kill -9 {victim}` to see the others notice; Ctrl-C quits")
     };
     let medium = if output.terminal { Medium::Terminal } else { Medium::Pipe };
     let mut screen = Screen::new(medium, page.into_iter().chain([hint]).collect());

@@ -27,10 +27,10 @@ Specs:
   provider=dns name=NAME              SRV records of _SERVICE._PROTOCOL.DOMAIN, A and AAAA records of any other name;
                                       port=, resolver=HOST[:PORT], search=yes (tries the search list of /etc/resolv.conf)
   provider=aws tag_key=K tag_value=V  EC2 instances by tag; tag.KEY=, states=, addr_type=, port=, region=, profile=, endpoint=
-                                      and the credentials of every AWS tool (an empty variable counts as not set)
-  provider=file path=PATH             a file that lists addresses, one a line or as JSON; port=
+                                      and the standard AWS credential sources (an empty variable counts as not set)
+  provider=file path=PATH             a file that lists addresses, one per line or as JSON; port=
   provider=exec command=\"COMMAND\"    a command that prints such a list; port=
-An error begins with whose fault it is: a name server, a file, a variable, STS, a proxy, the clock.";
+Each error starts with its source: a name server, a file, a variable, STS, a proxy, the clock.";
 
 /// The flags of `discover`.
 #[derive(Debug, Args)]
@@ -137,7 +137,7 @@ fn show(
         1 => "1 address".to_owned(),
         count => format!("{count} addresses"),
     };
-    let holds = seeds.valid_for.map_or_else(String::new, |valid| format!(", good for {} s", seconds(valid)));
+    let holds = seeds.valid_for.map_or_else(String::new, |valid| format!(", valid for {} s", seconds(valid)));
     writeln!(output.err, "{count} from {spec} in {:.3} s{holds}", seconds(took))?;
     Ok(outcome)
 }

@@ -44,13 +44,13 @@ pub enum CliError {
         error: ProofFault,
     },
     /// `man` was given an unknown command.
-    #[error("there is no command `{0}`: `chronik-agent --help` lists those that there are")]
+    #[error("unknown command `{0}`: `chronik-agent --help` lists the commands")]
     NoCommand(String),
     /// The template given to `members` could not be rendered.
     #[error("{0}")]
     Template(String),
     /// Standard output is closed or full.
-    #[error("cannot write the answer: {0}")]
+    #[error("cannot write the output: {0}")]
     Output(#[from] io::Error),
 }
 
@@ -61,15 +61,16 @@ pub enum ProofFault {
     #[error("cannot read it: {0}")]
     File(io::Error),
     /// The file is not valid JSON.
-    #[error("it is no JSON ({0}): give the answer of `chronik-agent bootstrap --format json`")]
+    #[error("invalid JSON ({0}): pass the output of `chronik-agent bootstrap --format json`")]
     Json(serde_json::Error),
     /// The file contains no certificate.
     #[error(
-        "there is no `certificate` in it: nothing is bootstrapped there, or its cluster was adopted; give the answer of `chronik-agent bootstrap --format json` of an agent that knows the cluster"
+        "the file has no `certificate`: no cluster was bootstrapped, or the cluster was adopted; pass the output of \
+         `chronik-agent bootstrap --format json` from an agent that knows the cluster"
     )]
     Missing,
     /// The certificate is malformed or fails verification.
-    #[error("NOT PROVEN: {0}; do not trust where it comes from")]
+    #[error("NOT PROVEN: {0}; do not trust the source of this certificate")]
     NotProven(serde_json::Error),
     /// A line of the id list contains an invalid node id.
     #[error("line {line}: {error}")]
@@ -85,7 +86,7 @@ pub enum ProofFault {
 #[derive(Debug, thiserror::Error)]
 pub enum DemoError {
     /// The demo's temporary directory is not writable.
-    #[error("cannot write to {path}: {error}: TMPDIR names another place")]
+    #[error("cannot write to {path}: {error}: set TMPDIR to another directory")]
     Directory {
         /// The path of the directory.
         path: String,
@@ -96,13 +97,13 @@ pub enum DemoError {
     #[error("no free ports on 127.0.0.1: {0}")]
     Ports(io::Error),
     /// The requested server's executable is not on `PATH`.
-    #[error("there is no `{0}` in any folder of PATH: install it, or leave out --server")]
+    #[error("cannot find `{0}` in PATH: install it, or leave out --server")]
     NoServer(&'static str),
     /// An agent process could not be started.
     #[error("cannot start an agent: {0}")]
     Start(io::Error),
     /// All agents exited unexpectedly. Holds the last log line of the first agent.
-    #[error("all agents have ended; the last words of the first: {0}")]
+    #[error("all agents have exited; the first agent's log ends with: {0}")]
     AllEnded(String),
 }
 
@@ -151,6 +152,6 @@ pub enum KeyFault {
     #[error(transparent)]
     Keys(#[from] KeyError),
     /// The file contains this many keys instead of one.
-    #[error("there are {0} keys in it: give a file with the one to install")]
+    #[error("the file contains {0} keys: give a file with only the key to install")]
     Several(usize),
 }

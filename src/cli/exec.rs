@@ -177,7 +177,8 @@ async fn start_beside(
         let decision = report(client, &found, false, waiting).await?;
         if decision["decision"] == "resume" && is_to_hear(client, &beside, &decision, args, waiting).await? {
             waiting
-                .lacks("the agent has just started, and hears first of the other members, and whether this one still is one");
+                .lacks("the agent has just started and must first learn from the other members whether this server is \
+                    still a member");
             waiting.during(tokio::time::sleep(HEARS_EVERY)).await;
             continue;
         }

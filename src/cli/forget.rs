@@ -37,12 +37,13 @@ pub(super) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Out
     for (_, name) in &found {
         writeln!(
             output.err,
-            "{name} is gone from every view then, until it shows that it lives, and what its server has reported counts no more."
+            "This removes {name} from every agent's member list until it is seen alive again, and discards its \
+             server's reports."
         )?;
     }
     writeln!(
         output.err,
-        "A cluster of which every voter is forgotten is over: a new one can be created in its place."
+        "If all voters of a cluster are forgotten, the cluster is retired: a new one can be bootstrapped in its place."
     )?;
     if !is_agreed(args.yes, output)? {
         return Ok(Outcome::Failed);
@@ -54,8 +55,8 @@ pub(super) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Out
         if answer.counts {
             writeln!(
                 output.err,
-                "It may have given a vote, so that it counts on until you say that it is gone for good: `chronik-agent bootstrap \
-                 vouch --gone {id}`"
+                "It may have voted in the bootstrap, so it is still counted until you declare it permanently \
+                 gone: `chronik-agent bootstrap vouch --gone {id}`"
             )?;
         }
     }
@@ -82,7 +83,7 @@ async fn find(client: &Client, node: &str) -> Result<Result<Vec<(NodeId, String)
         }
         (several, _) => {
             let several: Vec<String> = several.iter().map(|member| named(member).1).collect();
-            Err(format!("several members are called {node:?}: name one by its id, of {}", several.join(", ")))
+            Err(format!("several members are called {node:?}: specify one of them by id: {}", several.join(", ")))
         }
     })
 }

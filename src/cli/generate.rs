@@ -69,16 +69,17 @@ pub(super) fn man(args: ManArgs, mut program: Command, output: &mut Output<'_>) 
 
 /// The FILES section of the manual: the files that an agent reads and writes.
 const FILES: &[(&str, &str)] = &[
-    ("/etc/chronik-agent.toml", "the configuration that the unit of systemd names by --config"),
-    ("/var/lib/chronik-agent/node.json", "key, votes and memory of this node: never copied, never restored"),
+    ("/etc/chronik-agent.toml", "the configuration file that the systemd unit passes with --config"),
+    ("/var/lib/chronik-agent/node.json", "this node's key, votes and persistent state: never copy it or restore it \
+        from a backup"),
     ("/var/lib/chronik-agent/peers.json", "addresses of the members, for the next start"),
-    ("$XDG_STATE_HOME/chronik-agent/", "the same for whoever is not root; --state-dir names another place"),
+    ("$XDG_STATE_HOME/chronik-agent/", "the state directory for non-root users; change it with --state-dir"),
 ];
 
 /// The ENVIRONMENT section of a subcommand's manual page.
 const VARIABLES: &[(&str, &str)] = &[
-    ("CHRONIK_AGENT_HTTP", "where the agent's API is"),
-    ("CHRONIK_AGENT_HTTP_TOKEN_FILE", "the file with its token"),
+    ("CHRONIK_AGENT_HTTP", "address of the agent's API"),
+    ("CHRONIK_AGENT_HTTP_TOKEN_FILE", "file containing the API token"),
 ];
 
 /// Writes the manual sections that clap does not generate: environment, files, exit status and examples.

@@ -7,7 +7,7 @@ use clap::Command;
 /// The subcommands, grouped by purpose for `--help`.
 const GROUPS: &[(&str, &[&str])] = &[
     (
-        "Look",
+        "Inspect",
         &[
             "members",
             "quorum",
@@ -34,45 +34,46 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
         "--retry-join node-1,node-2,node-3 --bootstrap-expect 3",
         "three servers that find each other by name",
     ),
-    ("", "--check --config /etc/chronik-agent.toml", "says what a start would do, and what is wrong"),
-    ("members", "members --status failed", "who is gone; exit code 2 where nobody is"),
+    ("", "--check --config /etc/chronik-agent.toml", "shows what the agent would do at startup, and any configuration \
+        problems"),
+    ("members", "members --status failed", "lists failed members; exit code 2 if there are none"),
     (
         "members",
         "members --format template --template '{{ name }} {{ endpoints.raft }}'",
-        "lines for a script",
+        "prints one line per member, for scripts",
     ),
-    ("quorum", "quorum --watch", "the majority, again after each change"),
-    ("bootstrap", "bootstrap", "what the server is to do, and why it waits"),
-    ("voters", "voters replace node-2", "gives the vote of a dead server to one that waits"),
+    ("quorum", "quorum --watch", "shows the quorum status, and again after each change"),
+    ("bootstrap", "bootstrap", "shows the bootstrap decision, and why the server is waiting"),
+    ("voters", "voters replace node-2", "replaces a dead voter with a server that is waiting to join"),
     (
         "wait",
         "wait --for quorum --timeout 5m",
         "blocks until there is a majority; exit code 3 after 5 minutes",
     ),
-    ("exec", "exec -- etcd --data-dir /var/lib/etcd", "waits for the decision and becomes etcd"),
-    ("health", "health --for vote", "healthy once the server votes"),
-    ("monitor", "monitor --since 1h", "what has happened of late, and then each event as it comes"),
-    ("forget", "forget node-2", "takes a dead member out of every view"),
-    ("tags", "tags set draining=true", "until the agent is started anew"),
+    ("exec", "exec -- etcd --data-dir /var/lib/etcd", "waits for the bootstrap decision, then runs etcd"),
+    ("health", "health --for vote", "healthy once the server is a voter"),
+    ("monitor", "monitor --since 1h", "shows the last hour's events, then streams new ones"),
+    ("forget", "forget node-2", "removes a dead member from every agent's member list"),
+    ("tags", "tags set draining=true", "sets a tag until the agent restarts"),
     ("config", "config show", "each setting and where it comes from"),
-    ("config", "config reload", "reads the file again, whole or not at all"),
+    ("config", "config reload", "reloads the configuration file atomically"),
     (
         "discover",
         "discover 'provider=static addrs=node-1,node-2'",
-        "what a spec finds, and what is wrong with it",
+        "shows the addresses that a provider spec finds, and any errors",
     ),
     ("keys", "keys list", "which keys each member has"),
-    ("debug", "debug bundle --output -", "everything that the agent tells, without secrets"),
+    ("debug", "debug bundle --output -", "prints all of the agent's diagnostics, without secrets"),
 ];
 
 /// Exit codes and their meanings.
 pub(super) const EXIT_CODES: &[(u8, &str)] = &[
     (0, "done"),
     (1, "failed"),
-    (2, "nothing matched; of `quorum`: there is none"),
+    (2, "nothing matched; for `quorum`: there is no quorum"),
     (3, "timed out"),
     (4, "a provider failed"),
-    (64, "wrong usage or configuration: the message names flag, value and remedy"),
+    (64, "invalid usage or configuration: the message names the flag, the value and the fix"),
 ];
 
 const WRITING: &str = "writing to a text cannot fail";

@@ -49,8 +49,9 @@ pub(super) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
     let ends = ended(&client.known().await?, &[]);
     writeln!(
         output.err,
-        "This bootstraps a new cluster{ends}: its founders are {}. It takes effect once each of them has accepted it; a server that \
-         has begun in another cluster goes on there until it is emptied.",
+        "This bootstraps a new cluster{ends}: its founders are {}. It takes effect once each of them has accepted \
+         it; a server that was started in another cluster stays in that cluster until its data directory \
+         is emptied.",
         founders.join(", ")
     )?;
     if !is_agreed(args.yes, output)? {
@@ -64,11 +65,11 @@ pub(super) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
     tell_missing(&answer, output)?;
     writeln!(
         output.err,
-        "Said once more, it ends what they know, too: a new cluster{}.",
+        "Repeating the override also retires the clusters that these founders know: it bootstraps a new cluster{}.",
         ended(&client.known().await?, &news)
     )?;
     if args.yes {
-        writeln!(output.err, "type the same command again, if that is meant")?;
+        writeln!(output.err, "to confirm, run the same command again")?;
         return Ok(Outcome::Failed);
     }
     if !is_agreed(false, output)? {
@@ -87,7 +88,7 @@ fn ended(known: &Bootstrap, news: &[ClusterId]) -> String {
         return String::new();
     }
     let all: Vec<String> = all.iter().map(ToString::to_string).collect();
-    format!(" in the place of cluster {}", all.join(" and of "))
+    format!(" in place of cluster {}", all.join(" and of "))
 }
 
 async fn say_override(client: &Client, args: &OverrideArgs) -> Result<OverrideAnswer, CliError> {
@@ -106,19 +107,20 @@ fn tell_missing(answer: &OverrideAnswer, output: &mut Output<'_>) -> Result<(), 
 
 fn end_override(answer: &OverrideAnswer, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     if answer.complete {
-        writeln!(output.out, "cluster {} is to be bootstrapped", answer.cluster_id)?;
+        writeln!(output.out, "cluster {} will be bootstrapped", answer.cluster_id)?;
         return Ok(Outcome::Done);
     }
     tell_missing(answer, output)?;
     let id = answer.cluster_id;
     if answer.missing.iter().all(|missing| missing.unsaid) {
-        writeln!(output.out, "cluster {id} is to be bootstrapped once the same was said there, too")?;
+        writeln!(output.out, "cluster {id} will be bootstrapped once the same command has been run on those nodes \
+            too")?;
         return Ok(Outcome::Done);
     }
     writeln!(
         output.err,
-        "cluster {id} is bootstrapped once these have accepted it, too, and those that have accepted it wait: see to them, or take it \
-         back with `chronik-agent bootstrap reset --cluster {id}`"
+        "cluster {id} will be bootstrapped once these founders accept it too; until then, the others wait: check \
+         these founders, or cancel the override with `chronik-agent bootstrap reset --cluster {id}`"
     )?;
     let is_refused = answer.missing.iter().any(|missing| missing.why.is_some());
     Ok(if is_refused { Outcome::Failed } else { Outcome::TimedOut })

@@ -34,7 +34,7 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
         ("tags", list(tags.collect())),
     ];
     if let Some(server) = &config.server {
-        rows.push(("server", format!("{}, asked at {}", server.kind().word(), server.place())));
+        rows.push(("server", format!("{}, queried at {}", server.kind().word(), server.place())));
     }
     if config.retry_join.is_empty() {
         rows.push(("seeds", "none: waits to be joined by others".to_owned()));
@@ -52,19 +52,19 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
 /// Describes the API token file and which requests require the token.
 fn http_token(config: &Config) -> String {
     match &config.http_token_file {
-        Some(path) => format!("in {}: needed for changes, and from other hosts for all", path.display()),
-        None => "none: everybody on this host may change things".to_owned(),
+        Some(path) => format!("in {}: required for changes, and for all requests from other hosts", path.display()),
+        None => "none: any user on this host can make changes".to_owned(),
     }
 }
 
 /// Lists the ids of the gossip encryption keys, or explains why they cannot be loaded.
 fn encryption(config: &Config) -> String {
     match &config.encrypt_key_file {
-        None => "none: everybody who reaches the gossip port can join".to_owned(),
+        None => "none: any host that can reach the gossip port can join".to_owned(),
         Some(path) => match key_file::read(path) {
             Ok(keyring) => {
                 let ids: Vec<String> = keyring.ids().map(|id| id.to_string()).collect();
-                format!("keys {} of {}; the first one sends", ids.join(", "), path.display())
+                format!("keys {} from {}; the first one encrypts outgoing messages", ids.join(", "), path.display())
             }
             Err(error) => error.to_string(),
         },
@@ -77,16 +77,16 @@ fn founding(config: &Config) -> String {
         SeedGate::Patient => "",
         SeedGate::Strict => ", and every seed has answered",
     };
-    let whatever = |expect| format!(", whatever --bootstrap-expect {expect} says");
+    let whatever = |expect| format!(", regardless of --bootstrap-expect {expect}");
     let overruled = config.bootstrap_expect.map(whatever).unwrap_or_default();
     match (config.admission, &config.founders, config.bootstrap_expect) {
         (Admission::Only(id), ..) => format!("never: joins cluster {id} or none{overruled}"),
         (Admission::JoinOnly, ..) => format!("never: joins a cluster that others bootstrap{overruled}"),
         (Admission::Found, Some(founders), _) => {
             let ids: Vec<String> = founders.ids().iter().map(ToString::to_string).collect();
-            format!("once these servers are there{gate}: {}", ids.join(", "))
+            format!("once these servers are present{gate}: {}", ids.join(", "))
         }
-        (Admission::Found, None, Some(expect)) => format!("once {expect} servers are there{gate}"),
+        (Admission::Found, None, Some(expect)) => format!("once {expect} servers are present{gate}"),
         (Admission::Found, None, None) => "never: --bootstrap-expect is not set".to_owned(),
     }
 }

@@ -20,7 +20,7 @@ pub(super) async fn reach(client: &Client) -> Result<String, CliError> {
         " on this node, and no other one is alive".to_owned()
     } else {
         format!(
-            " on this node; without --encrypt-key-file say it on every other one, too: {}",
+            " on this node; without --encrypt-key-file run the same command on every other node too: {}",
             others.join(", ")
         )
     })

@@ -90,10 +90,11 @@ fn troubles(agents: &[Origin]) -> Vec<String> {
             let (name, other) = (&from.name, &to.name);
             troubles.extend(match way.map(|way| way.by) {
                 Some(Some(Transport::Tcp)) => {
-                    Some(format!("{name} reaches {other} by TCP alone: open the port for UDP, both ways."))
+                    Some(format!("{name} reaches {other} only over TCP: open the port for UDP in both directions."))
                 }
                 Some(Some(Transport::Others)) => Some(format!(
-                    "{name} reaches {other} through others alone: open the port for UDP and TCP, both ways."
+                    "{name} reaches {other} only through other agents: open the port for UDP and TCP in both \
+                     directions."
                 )),
                 None => Some(format!("{name} does not see {other}.")),
                 Some(Some(Transport::Udp) | None) => None,
@@ -103,8 +104,8 @@ fn troubles(agents: &[Origin]) -> Vec<String> {
                 bytes.filter(|bytes| usize::try_from(*bytes).is_ok_and(|bytes| bytes < MAX_DATAGRAM))
             {
                 troubles.push(format!(
-                    "{name} can send {other} datagrams of {bytes} bytes, and gossip takes up to {MAX_DATAGRAM}: raise the MTU on \
-                     that path."
+                    "{name} can send {other} datagrams of {bytes} bytes, but gossip needs up \
+                     to {MAX_DATAGRAM}: raise the MTU on that path."
                 ));
             }
         }

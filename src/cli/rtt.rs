@@ -59,7 +59,8 @@ pub(super) async fn run(args: RttArgs, output: &mut Output<'_>) -> Result<Outcom
     let (Some(seconds), Some(basis)) = (rtt.rtt_s, rtt.basis) else {
         writeln!(
             output.err,
-            "the round trip between {from} and {to} is not known yet: they tell where they are once they were probed"
+            "the round trip between {from} and {to} is not known yet: their network coordinates are available only \
+             after they have been probed"
         )?;
         return Ok(Outcome::NothingMatched);
     };

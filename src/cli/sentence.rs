@@ -28,7 +28,7 @@ pub(super) fn quorum(quorum: &Quorum) -> String {
         QuorumStatus::Quorate => format!("There is a quorum: {count}.{gone}"),
         QuorumStatus::Lost if quorum.stale => {
             format!(
-                "NO QUORUM IN SIGHT: {}. Connect this host to the others again.{gone}",
+                "NO QUORUM VISIBLE FROM THIS HOST: {}. Reconnect this host to the others.{gone}",
                 quorum.reasons.join("; ")
             )
         }
@@ -38,21 +38,22 @@ pub(super) fn quorum(quorum: &Quorum) -> String {
             let hosts = hosts.join(", ");
             let has_agent = |missing: &Missing| missing.status.is_some_and(|status| status.is_active());
             let remedy = if missing.iter().all(has_agent) {
-                format!("Start the server on {hosts}, and start it again where it runs.")
+                format!("Start the server on {hosts}, or restart it if it is already running.")
             } else {
-                format!("Type `systemctl start chronik-agent` on {hosts}, and start the server there.")
+                format!("Run `systemctl start chronik-agent` on {hosts}, and start the server there.")
             };
             format!("NO QUORUM: {count}.{gone} {remedy}")
         }
         QuorumStatus::Forming if !missing.is_empty() => {
-            format!("The cluster is bootstrapped, and its servers start: {}.", quorum.reasons.join("; "))
+            format!("The cluster is bootstrapped, and its servers are starting: {}.", quorum.reasons.join("; "))
         }
         QuorumStatus::Forming => {
-            "There is no cluster yet, and no quorum: `chronik-agent bootstrap` says what it waits for."
+            "There is no cluster yet, and no quorum: `chronik-agent bootstrap` shows what it is waiting for."
                 .to_owned()
         }
         QuorumStatus::Conflict => {
-            "NO QUORUM: it is open which cluster is meant. `chronik-agent bootstrap` says what to do."
+            "NO QUORUM: the agent cannot tell which cluster is the right one. `chronik-agent bootstrap` shows what to \
+             do."
                 .to_owned()
         }
     }
@@ -64,7 +65,7 @@ fn state(missing: &Missing) -> String {
         (None, _) => "was not seen since this agent started".to_owned(),
         (Some(status), None) => status.to_string(),
         (Some(MemberStatus::Alive | MemberStatus::Suspect), Some(since)) => {
-            format!("has been silent for {}", age(since))
+            format!("has been unresponsive for {}", age(since))
         }
         (Some(gone), Some(since)) => format!("{gone} {}", ago(since)),
     }
@@ -97,7 +98,7 @@ pub(super) fn bootstrap(answer: &Bootstrap) -> String {
     let cluster = answer.cluster_id.map_or_else(String::new, |id| format!(" {id}"));
     let voters = answer.voters.as_ref().map_or(0, Vec::len);
     let sentence = match answer.decision {
-        DecisionName::Wait => format!("The server is to wait: {}.", answer.why()),
+        DecisionName::Wait => format!("The server must wait: {}.", answer.why()),
         DecisionName::Conflict => format!("Nothing is decided: {}.", answer.why()),
         DecisionName::Bootstrap => {
             let founders = answer.founders.as_ref().map_or(0, Vec::len);
@@ -121,7 +122,7 @@ pub(super) fn bootstrap(answer: &Bootstrap) -> String {
         return sentence;
     }
     // If the decision lets the server start, any reasons are problems that need attention.
-    format!("{sentence} But see to this: {}.", answer.why())
+    format!("{sentence} Needs attention: {}.", answer.why())
 }
 
 #[cfg(test)]
@@ -153,15 +154,15 @@ mod tests {
         };
         assert_eq!(
             quorum(&lost),
-            "NO QUORUM: 1 of 3 voters is alive, and 2 are needed. n2 left, n3 left. Type `systemctl start chronik-agent` \
-             on n2, n3, and start the server there."
+            "NO QUORUM: 1 of 3 voters is alive, and 2 are needed. n2 left, n3 left. Run \
+             `systemctl start chronik-agent` on n2, n3, and start the server there."
         );
         let since = Some(Time("2026-01-01T00:00:00Z".parse().unwrap()));
         let silent = Missing { status: Some(MemberStatus::Alive), since, ..missing("n2") };
         let lost = Quorum { missing: vec![silent], ..lost };
         let said = quorum(&lost);
-        assert!(said.contains(" n2 has been silent for "), "{said}");
-        assert!(said.ends_with(" Start the server on n2, and start it again where it runs."), "{said}");
+        assert!(said.contains(" n2 has been unresponsive for "), "{said}");
+        assert!(said.ends_with(" Start the server on n2, or restart it if it is already running."), "{said}");
         let back = Quorum { status: QuorumStatus::Quorate, voters_alive: 3, missing: vec![], ..lost };
         assert_eq!(quorum(&back), "There is a quorum: all 3 voters are alive, and 2 are needed.");
     }

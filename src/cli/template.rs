@@ -128,7 +128,7 @@ impl Filler {
         if problem.contains("has no endpoint") && self.decision == "bootstrap" {
             // The founders' endpoints are fixed when the bootstrap is agreed, so adding one needs an override.
             problem.push_str(&format!(
-                ", and then agree on it once more with `chronik-agent bootstrap override --founders {}`",
+                ", and then repeat the bootstrap with `chronik-agent bootstrap override --founders {}`",
                 self.founders
             ));
         }
@@ -194,8 +194,8 @@ fn environment(unsafe_texts: BTreeSet<String>) -> Environment<'static> {
             return minijinja::escape_formatter(out, state, value);
         }
         Err(wrong(format!(
-            "{value:?} has characters that could add something to a configuration: write `| tojson` behind it where \
-             that is JSON, TOML or YAML, or give that server's agent another --node-name"
+            "{value:?} has characters that could add something to a configuration: append `| tojson` if the output is \
+             JSON, TOML or YAML, or give that server's agent another --node-name"
         )))
     });
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
@@ -215,7 +215,7 @@ fn wrong(message: impl Into<String>) -> Error {
 }
 
 fn part(address: &str) -> Result<(&str, &str), Error> {
-    address.rsplit_once(':').ok_or_else(|| wrong(format!("{address:?} is no HOST:PORT")))
+    address.rsplit_once(':').ok_or_else(|| wrong(format!("{address:?} is not a valid HOST:PORT")))
 }
 
 /// Returns the server's address for the first of the endpoint `names` that it has.

@@ -102,7 +102,7 @@ fn tell(
         ballot.round,
         signers.len()
     )?;
-    writeln!(output.out, "cluster {id} called {name}, on terms of {terms}.")?;
+    writeln!(output.out, "cluster {id} called {name}, expecting {terms}.")?;
     let yours = |id: &NodeId| match ids {
         Some(ids) if ids.contains(id) => ", yours",
         Some(_) => ", NOT AMONG YOURS",
@@ -115,12 +115,12 @@ fn tell(
     }
     let others: Vec<&NodeId> = signers.iter().filter(|id| certificate.founder(**id).is_none()).collect();
     for other in others {
-        writeln!(output.out, "  {other}: signed, no founder{}", yours(other))?;
+        writeln!(output.out, "  {other}: signed, not a founder{}", yours(other))?;
     }
     writeln!(
         output.out,
-        "That is all it proves: not that no other cluster of this name exists, nor that no operator overrode it,\nnor that its \
-         voters are those of today."
+        "This does not prove that it is the only cluster with this name, that no operator overrode it,\nor that its \
+         voters are still the same."
     )?;
     let all = signers.iter().copied().chain(certificate.ids()).collect::<BTreeSet<_>>();
     let strangers = ids.map_or(0, |ids| all.difference(ids).count());

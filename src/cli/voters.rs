@@ -173,7 +173,7 @@ async fn carry_out(verb: &str, args: WishArgs, output: &mut Output<'_>) -> Resul
             let timeout = humantime::format_duration(args.timeout);
             writeln!(
                 output.err,
-                "timed out after {timeout}; what was begun goes on: `chronik-agent voters`"
+                "timed out after {timeout}; any change already started continues: see `chronik-agent voters`"
             )?;
             return Ok(Outcome::TimedOut);
         }
@@ -203,16 +203,16 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
     if !args.i_will_lose_data {
         writeln!(
             output.err,
-            "whatever the server of {} has not heard of is lost: keep the one that has applied most (`applied_index` of \
-             `chronik-agent self`), and say so with --i-will-lose-data",
+            "any writes that the server of {} has not received will be lost: keep the most up-to-date server (highest \
+             `applied_index` in `chronik-agent self`), and confirm with --i-will-lose-data",
             args.keep
         )?;
         return Ok(Outcome::Failed);
     }
     writeln!(
         output.err,
-        "The server of {} is the only member from now on, with the data that it has; whatever it has not heard of is lost. Each other \
-         one is told that it was removed, and joins as a new one once its data directory is empty.",
+        "The server of {} becomes the only member, with its current data; any writes that it has not received are \
+         lost. Every other server is marked as removed, and joins as a new member once its data directory is empty.",
         args.keep
     )?;
     if !is_agreed(args.yes, output)? {
@@ -223,7 +223,7 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
         Ok(voters) if recovery(&voters) == Some(Recovery::Running) => {}
         Ok(_) => writeln!(
             output.err,
-            "start the server of {} through `chronik-agent exec` now, and stop it first if it runs",
+            "start the server of {} through `chronik-agent exec` now, and stop it first if it is running",
             args.keep
         )?,
         Err(error) => return refused(error, output),
@@ -238,7 +238,8 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
         tokio::time::sleep(EVERY).await;
     }
     let timeout = humantime::format_duration(args.timeout);
-    writeln!(output.err, "timed out after {timeout}: it goes on alone as soon as it runs")?;
+    writeln!(output.err, "timed out after {timeout}: the server will continue as the only member as soon as it \
+        starts")?;
     Ok(Outcome::TimedOut)
 }
 

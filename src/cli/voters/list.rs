@@ -40,7 +40,7 @@ pub(super) async fn run(
     if members.is_empty() {
         writeln!(
             output.err,
-            "the server of this agent has listed no member yet: `chronik-agent self` says why"
+            "the local server has not reported any members yet: `chronik-agent self` shows why"
         )?;
         return Ok(Outcome::NothingMatched);
     }
