@@ -73,16 +73,16 @@ impl Choice for EventName {
 
     fn meaning(self) -> &'static str {
         match self {
-            Self::MemberJoined => "A member came, or is back",
-            Self::MemberLeft => "A member said goodbye",
-            Self::MemberFailed => "A member answers no more",
-            Self::VoterFailed => "The vote of a server is missing, though there is a majority",
-            Self::QuorumLost => "There is no majority any more",
-            Self::QuorumBack => "There is a majority again",
-            Self::Decision => "The server is to do something else than before",
-            Self::Conflict => "It is open which cluster is meant, or who this node is",
-            Self::ProviderFailed => "A provider of seeds stays down",
-            Self::ProviderBack => "It answers again",
+            Self::MemberJoined => "A member joined or rejoined",
+            Self::MemberLeft => "A member left gracefully",
+            Self::MemberFailed => "A member stopped responding",
+            Self::VoterFailed => "A voter is unavailable, but the cluster still has quorum",
+            Self::QuorumLost => "The cluster lost quorum",
+            Self::QuorumBack => "The cluster regained quorum",
+            Self::Decision => "The decision for the local server changed",
+            Self::Conflict => "Split brain or a duplicate node id was detected",
+            Self::ProviderFailed => "A seed provider keeps failing",
+            Self::ProviderBack => "A failed seed provider recovered",
         }
     }
 }
@@ -111,12 +111,12 @@ pub(crate) const LEFT: NoticeRow = row(EventName::MemberLeft, Level::INFO, "{nam
 /// Notice that members were declared failed.
 pub(crate) const FAILED: NoticeRow = row(EventName::MemberFailed, Level::INFO, "{names} failed", "");
 /// Suggested fix when agents are down.
-const START_AGENTS: &str = "type `systemctl start chronik-agent` on {hosts}, and start the server there";
+const START_AGENTS: &str = "run `systemctl start chronik-agent` on {hosts}, and start the server there";
 /// Suggested fix when servers are unresponsive but their agents are alive.
-const START_SERVERS: &str = "start the server on {hosts}, and start it again where it runs";
+const START_SERVERS: &str = "start the server on {hosts}, or restart it if it is already running";
 /// Message for unavailable voters while quorum holds.
 const VOTES_MISSING: &str =
-    "the vote of {names} is missing: {alive} of {voters} voters are alive, and {required} are needed";
+    "voter unavailable: {names}; {alive} of {voters} voters are alive, and {required} are needed";
 /// Message for lost quorum.
 const MAJORITY_MISSING: &str =
     "quorum is lost without {names}: {alive} of {voters} voters are alive, and {required} are needed";
@@ -137,15 +137,15 @@ pub(crate) const QUORUM_SILENT: NoticeRow =
 pub(crate) const QUORUM_UNSEEN: NoticeRow = row(
     EventName::QuorumLost,
     Level::ERROR,
-    "quorum is out of sight: this agent hears nothing of {names}",
-    "connect this host to {hosts} again",
+    "cannot see a quorum: this agent has no contact with {names}",
+    "restore this host's network connection to {hosts}",
 );
 /// Notice that too little is known about the voters to determine quorum.
 pub(crate) const QUORUM_UNKNOWN: NoticeRow = row(
     EventName::QuorumLost,
     Level::WARN,
-    "there is no quorum that can be relied on: {reason}",
-    "do what `chronik-agent bootstrap` says",
+    "cannot confirm quorum: {reason}",
+    "run `chronik-agent bootstrap` and follow its advice",
 );
 /// Notice that quorum is restored.
 pub(crate) const QUORUM_BACK: NoticeRow = row(
@@ -156,7 +156,7 @@ pub(crate) const QUORUM_BACK: NoticeRow = row(
 );
 /// Notice that the decision for the local server changed.
 pub(crate) const DECISION: NoticeRow =
-    row(EventName::Decision, Level::INFO, "the server is told `{decision}`{cluster}", "");
+    row(EventName::Decision, Level::INFO, "the decision for the local server is `{decision}`{cluster}", "");
 /// Notice of a conflict, such as split brain or a duplicate node id.
 pub(crate) const CONFLICT: NoticeRow = row(EventName::Conflict, Level::ERROR, "{reason}", "{remedy}");
 /// Notice that a seed provider keeps failing.
@@ -164,7 +164,7 @@ pub(crate) const PROVIDER_FAILED: NoticeRow = row(
     EventName::ProviderFailed,
     Level::WARN,
     "provider {provider} has failed {failures} times in a row, and the {known} seeds it gave before are used: {reason}",
-    "mend that; it is asked again by itself, and at once on `systemctl reload chronik-agent`",
+    "fix the cause; the provider is retried automatically, and immediately on `systemctl reload chronik-agent`",
 );
 /// Notice that a seed provider has recovered.
 pub(crate) const PROVIDER_BACK: NoticeRow =

@@ -54,7 +54,7 @@ impl AcceptFailures {
         if let Some(untold) = self.note(now()) {
             tracing::warn!(
                 what, %error, untold,
-                "cannot accept; where too many files are open, raise the limit (ulimit -n, LimitNOFILE=)"
+                "cannot accept a connection; if too many files are open, raise the limit (ulimit -n, LimitNOFILE=)"
             );
         }
         tokio::time::sleep(PAUSE).await;

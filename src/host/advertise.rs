@@ -53,8 +53,8 @@ pub struct Advertised {
 pub enum AdvertiseError {
     /// The requested interface does not exist, or has no usable address.
     #[error(
-        "--advertise {name}: no interface of that name has a usable address here; there are {there}; name one of \
-             these, a network or an address"
+        "--advertise {name}: no interface of that name has a usable address here; available: {there}; specify one of \
+         these, a network or an address"
     )]
     NoInterface {
         /// The requested interface name.
@@ -64,7 +64,7 @@ pub enum AdvertiseError {
     },
     /// This host has no address in the requested network.
     #[error(
-        "--advertise {network}: no address of this host lies in that network; there are {there}; name one of these"
+        "--advertise {network}: no address of this host is in that network; available: {there}; specify one of these"
     )]
     NotInNetwork {
         /// The requested network.
@@ -74,7 +74,7 @@ pub enum AdvertiseError {
     },
     /// The bound socket does not support the requested address's IP family.
     #[error(
-        "--advertise {asked}: --bind {bound} takes no packets of that family; bind [::] for both, or advertise an \
+        "--advertise {asked}: --bind {bound} does not support that IP family; bind [::] for both, or advertise an \
              address of the same family"
     )]
     OtherFamily {
@@ -84,7 +84,7 @@ pub enum AdvertiseError {
         bound: SocketAddr,
     },
     /// The host has no usable address.
-    #[error("no address to give to the others was found on this host; name one with --advertise")]
+    #[error("no address to advertise was found on this host; specify one with --advertise")]
     Nothing,
 }
 
@@ -234,7 +234,7 @@ fn reason(chosen: &InterfaceAddr, of: usize) -> String {
         Rank::Public => format!("the address of {name}, as there is no private one{others}"),
         Rank::Bridge => {
             let but =
-                if chosen.is_up { "that looks like a network of containers" } else { "that has no link" };
+                if chosen.is_up { "that looks like a container network" } else { "that has no link" };
             format!("the address of {name}, though {but}{others}")
         }
         Rank::Loopback => {
@@ -325,7 +325,7 @@ mod tests {
     fn an_address_of_a_family_that_the_socket_does_not_take_is_refused() {
         let asked = Advertise::Addr("198.51.100.7".parse().unwrap(), None);
         let error = choose(Some(&asked), "[::1]:7946".parse().unwrap(), &usual()).unwrap_err().to_string();
-        assert!(error.starts_with("--advertise 198.51.100.7: --bind [::1]:7946 takes no packets"), "{error}");
+        assert!(error.starts_with("--advertise 198.51.100.7: --bind [::1]:7946 does not support"), "{error}");
         chosen(Some(asked), "[::]:7946", &usual(), ("198.51.100.7:7946", "as --advertise says"));
     }
 
@@ -417,13 +417,13 @@ mod tests {
         let error = |asked| choose(Some(&asked), bound, &usual()).unwrap_err().to_string();
         assert_eq!(
             error(Advertise::Interface("wlan0".to_owned(), None)),
-            "--advertise wlan0: no interface of that name has a usable address here; there are lo, docker0, eth1, eth0; \
-             name one of these, a network or an address"
+            "--advertise wlan0: no interface of that name has a usable address here; available: lo, docker0, eth1, \
+             eth0; specify one of these, a network or an address"
         );
         assert_eq!(
             error(Advertise::Network("192.168.0.0/16".parse().unwrap(), None)),
-            "--advertise 192.168.0.0/16: no address of this host lies in that network; there are 127.0.0.1, \
-             172.17.0.1, ::1, 203.0.113.9, 10.1.2.3, fd00::3; name one of these"
+            "--advertise 192.168.0.0/16: no address of this host is in that network; available: 127.0.0.1, \
+             172.17.0.1, ::1, 203.0.113.9, 10.1.2.3, fd00::3; specify one of these"
         );
         assert_eq!(choose(None, bound, &[]), Err(AdvertiseError::Nothing));
     }

@@ -79,7 +79,7 @@ pub async fn run(config: Config, sources: Sources, (log, levels): (&Log, Levels)
         match Box::pin(run_life(configuration.clone(), &mut keeper, log, &mut signals)).await? {
             Ended::Left => return Ok(()),
             Ended::StartOver => tracing::info!("starting over as a new node"),
-            Ended::Moved => tracing::info!("starting anew at the address that this host has now"),
+            Ended::Moved => tracing::info!("restarting at this host's new address"),
         }
     }
 }
@@ -109,7 +109,7 @@ async fn run_life(
         let next = moving::await_move(&config, at).await;
         tracing::info!(
             was = %at, now = %next.addr, because = next.because,
-            "the address of this host is another one; the agent moves there"
+            "this host's address has changed; the agent is moving to the new one"
         );
         handle.move_away().await;
         std::future::pending::<()>().await;
@@ -201,7 +201,11 @@ impl Agent {
             machine.await_both_families();
         }
         if let Some(error) = fault {
-            tracing::error!(%error, "the record does not serve, and this agent votes nothing: do what `chronik-agent bootstrap` says");
+            tracing::error!(
+                %error,
+                "the state file is unusable, so this agent cannot vote in bootstrap: run `chronik-agent bootstrap` \
+                 and follow its advice"
+            );
             machine.handle_fault(error.reason(), started.instant);
         }
         let sources = asking::sources(&config, &mut rng)?;
@@ -372,7 +376,7 @@ fn about(config: &Config, me: &Peer, bound: SocketAddr, advertised: &Advertised,
     if advertised.addr.ip().is_loopback() && bound.ip().is_unspecified() {
         tracing::warn!(
             advertised = %advertised.addr,
-            "this host has no address that others could reach: give it one, which is taken over within seconds"
+            "this host has no address that others could reach: assign one, and the agent will use it within seconds"
         );
     }
     About {

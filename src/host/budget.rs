@@ -83,12 +83,12 @@ impl Budget {
         let refused = self.refused.fetch_add(1, Ordering::Relaxed) + 1;
         if self.telling.is_due() {
             let of = match short {
-                Short::Source => "this source has its share",
-                Short::All => "all of it is taken",
+                Short::Source => "per-source limit reached",
+                Short::All => "total limit reached",
             };
             tracing::warn!(
                 budget = self.name, %from, of, limit = self.limit, share = self.share, refused,
-                "a bound for others is reached; told at most once a minute"
+                "a resource limit for peers and clients was reached (logged at most once a minute)"
             );
         }
         short

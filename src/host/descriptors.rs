@@ -19,7 +19,7 @@ pub(crate) fn raise() {
     if limit.current.is_some_and(|current| current < wanted) {
         limit.current = Some(wanted);
         if let Err(error) = setrlimit(Resource::Nofile, limit) {
-            tracing::debug!(%error, "the limit of file descriptors stays");
+            tracing::debug!(%error, "cannot raise the file descriptor limit");
         }
     }
 }

@@ -17,7 +17,10 @@ impl Hindrances {
         if let Some(remedy) = Errno::from_io_error(error).and_then(remedy)
             && self.0.is_due()
         {
-            tracing::warn!(%to, %error, remedy, "this host lets nothing out to it; told at most once a minute");
+            tracing::warn!(
+                %to, %error, remedy,
+                "cannot send to peer because of a problem on this host (logged at most once a minute)"
+            );
         }
     }
 }
@@ -26,18 +29,18 @@ impl Hindrances {
 fn remedy(error: Errno) -> Option<&'static str> {
     Some(match error {
         Errno::PERM | Errno::ACCESS => {
-            "a rule of this host's firewall forbids it, or its table of connections is full: see `nft list ruleset`, and `dmesg` for \
-             nf_conntrack"
+            "a rule of this host's firewall forbids it, or its connection tracking table is full: see `nft list \
+             ruleset`, and `dmesg` for nf_conntrack"
         }
         Errno::ADDRINUSE | Errno::ADDRNOTAVAIL => {
-            "this host has no free port for one more connection: see who holds them with `ss -s`, or widen \
+            "this host has no free port for one more connection: see what is using the ports with `ss -s`, or widen \
              net.ipv4.ip_local_port_range"
         }
         Errno::INVAL => {
-            "nobody else can be reached from the address of --bind: give one that the others can reach"
+            "other hosts cannot be reached from the --bind address: bind an address that they can reach"
         }
         Errno::NOBUFS => {
-            "a queue or the table of neighbours is full: see `dmesg`, and net.ipv4.neigh.default.gc_thresh3"
+            "a queue or the neighbour (ARP) table is full: see `dmesg`, and net.ipv4.neigh.default.gc_thresh3"
         }
         Errno::MFILE | Errno::NFILE => "too many files are open: raise the limit (ulimit -n, LimitNOFILE=)",
         _ => return None,

@@ -119,7 +119,7 @@ fn write_lines(mut sink: impl Write, entries: &Receiver<Entry>, waiting: &Atomic
 /// Returns a warning about dropped lines. It is JSON, which is readable in either log format.
 fn told(lost: u64) -> String {
     format!(
-        "{{\"level\":\"WARN\",\"message\":\"{lost} lines of the log were lost: they could not be written\"}}\n"
+        "{{\"level\":\"WARN\",\"message\":\"{lost} log lines were lost: they could not be written\"}}\n"
     )
 }
 

@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 const FORBIDDEN: u32 = 0o027;
 
 /// Suggested fix for Kubernetes secret volumes, which are read-only (so `chmod` fails) and world-readable by default.
-pub(crate) const MOUNTED: &str = "of a secret that Kubernetes mounts, set `defaultMode: 0400`";
+pub(crate) const MOUNTED: &str = "for a Kubernetes secret volume, set `defaultMode: 0400`";
 
 /// The policy on who may own a secret file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -215,7 +215,7 @@ impl Reporter {
                 if snapshot.founding.decision.group().is_some_and(|group| group.recovers)
                     && let Err(error) = self.driver.go_alone().await
                 {
-                    troubles.push(format!("it does not go on alone: {} at {error}", kind.word()));
+                    troubles.push(format!("cannot recover as a single-server cluster: {} at {error}", kind.word()));
                 }
                 let report = list.report(cluster, &answer, snapshot);
                 if let Some(report) = report.filter(|_| self.is_to_tell(&list, cluster)) {
@@ -315,14 +315,14 @@ impl Reporter {
             return Err(refused(trouble));
         }
         if answer.leader.as_ref() != Some(&answer.identity.member) {
-            return Err(waits("the server that led does not lead any more".to_owned()));
+            return Err(waits("the server is no longer the leader".to_owned()));
         }
         let cluster = snapshot.founding.cluster.clone();
         let belonging = Belonging::of(&*self.driver, &self.name, &answer.identity, cluster.as_ref());
         match (belonging, cluster) {
             (Belonging::Same(_), Some(cluster)) => Ok((answer, cluster)),
             _ => Err(refused(format!(
-                "{kind} at {} does not prove that it is of the cluster that is known here: see `chronik-agent self`",
+                "cannot verify that {kind} at {} is in this agent's cluster: see `chronik-agent self`",
                 self.driver.place()
             ))),
         }

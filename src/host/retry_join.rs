@@ -204,7 +204,10 @@ impl Source {
         }
         if self.report.warnings != warnings {
             for warning in warnings {
-                tracing::warn!(provider, spec, warning, "the seeds are incomplete: do what `warning` says");
+                tracing::warn!(
+                    provider, spec, warning,
+                    "the seeds are incomplete: see the `warning` field for the fix"
+                );
             }
         }
     }
@@ -219,7 +222,7 @@ impl Source {
                 provider,
                 spec,
                 error = message,
-                "the provider fails; the agent goes on with what it knows"
+                "the provider failed; the agent continues with the addresses it already knows"
             );
         }
     }

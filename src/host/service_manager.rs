@@ -51,7 +51,7 @@ impl ServiceManager {
     pub fn of_this_process() -> Self {
         let watchdog = sd_notify::watchdog_enabled();
         if let Some(period) = watchdog.filter(|period| *period < SHORTEST_WATCHDOG) {
-            tracing::warn!(?period, least = ?SHORTEST_WATCHDOG, "the watchdog is too impatient; raise WatchdogSec");
+            tracing::warn!(?period, least = ?SHORTEST_WATCHDOG, "the watchdog timeout is too short; raise WatchdogSec");
         }
         Self { there: true, watchdog: watchdog.is_some(), said: Said::Nothing }
     }
@@ -83,7 +83,7 @@ impl ServiceManager {
         }
         // Without a `NOTIFY_SOCKET` this sends nothing, and succeeds.
         if let Err(error) = sd_notify::notify(&states) {
-            tracing::warn!(%error, "the service manager cannot be told");
+            tracing::warn!(%error, "cannot notify the service manager");
         }
     }
 }

@@ -34,9 +34,9 @@ pub struct BindError {
 
 fn remedy(error: &io::Error) -> &'static str {
     if error.kind() == io::ErrorKind::AddrNotAvailable {
-        "this host has no such address: name one that it has, or start the agent once the network is up"
+        "this host has no such address: specify one that it has, or start the agent once the network is up"
     } else {
-        "another agent may run here: choose another --bind"
+        "another agent may be running here: choose another --bind"
     }
 }
 
@@ -129,8 +129,8 @@ fn enlarge_buffer(udp: &UdpSocket) {
         Ok(bytes) => tracing::debug!(
             bytes = bytes / 2,
             wanted = RECEIVE_BUFFER,
-            "the socket's buffer is small: raise net.core.rmem_max where datagrams are lost"
+            "the socket's buffer is small: raise net.core.rmem_max if datagrams are lost"
         ),
-        Err(error) => tracing::debug!(%error, "the socket's buffer stays as it is"),
+        Err(error) => tracing::debug!(%error, "cannot enlarge the socket's receive buffer"),
     }
 }

@@ -130,7 +130,7 @@ impl StateDir {
     /// as empty.
     pub fn peers(&self) -> Vec<SocketAddr> {
         let peers = self.load("peers").unwrap_or_else(|error| {
-            tracing::info!(%error, "the members of the last run are unknown");
+            tracing::info!(%error, "cannot read the member addresses cached by the last run");
             None
         });
         match peers {
@@ -166,7 +166,10 @@ impl StateDir {
             Err(error) => Err(error),
         };
         if let Err(error) = kept {
-            tracing::warn!(%error, "a copy of the state directory will not be told from it");
+            tracing::warn!(
+                %error,
+                "cannot record the state directory's location; a copy of it will not be recognised at startup"
+            );
         }
     }
 

@@ -51,7 +51,7 @@ impl Token {
     fn read_from(path: &Path, owner: Owner) -> Result<Self, TokenError> {
         let fault = |problem: String| TokenError { path: path.to_owned(), problem };
         let unreadable = |error: io::Error| {
-            fault(format!("cannot be read: {error}; name a file with one line, the token"))
+            fault(format!("cannot be read: {error}; specify a file that contains the token on one line"))
         };
         let bytes = private_file::read(path, owner).map_err(|refused| match refused {
             Fault::Io(error) => unreadable(error),

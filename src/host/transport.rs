@@ -178,7 +178,7 @@ pub async fn accept(listener: TcpListener, requests: mpsc::Sender<Request>, budg
             let _place = place;
             let answered = answer(stream, from, requests, &budgets, sent_away);
             if let Err(error) = timeout(EXCHANGE_WITHIN, answered).await {
-                tracing::debug!(%from, %error, "stream given up");
+                tracing::debug!(%from, %error, "TCP connection timed out");
             }
         });
     }
@@ -268,7 +268,7 @@ fn reason(error: io::Error) -> NoAnswer {
     ) {
         NoAnswer::Closed
     } else if error.kind() == io::ErrorKind::InvalidData {
-        failed("something else than gossip answers there: give the port of --bind, not that of --http")
+        failed("the response is not gossip: use the peer's --bind port, not its --http port")
     } else {
         failed(error.kind().to_string())
     }
@@ -323,7 +323,7 @@ async fn read_rest(
             Some(held) => held.grow(from, piece.len()),
             None => budgets.frames.take(from, piece.len()).map(|taken| held = Some(taken)),
         };
-        taken.map_err(|short| io::Error::other(format!("no memory for it: {short:?}")))?;
+        taken.map_err(|short| io::Error::other(format!("frame exceeds the memory quota: {short:?}")))?;
         timeout(PIECE_WITHIN, stream.read_exact(piece)).await??;
         yield_now().await;
     }

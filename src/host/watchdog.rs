@@ -102,8 +102,8 @@ fn give_up(log: Log) {
     let (logged, wait) = mpsc::sync_channel(1);
     let last_words = move || {
         tracing::error!(
-            "the agent's task has stood still for {LOOKS} s, on a disk that does not answer perhaps: ending, to be \
-             started anew"
+            "the agent's event loop has been stalled for {LOOKS} s, possibly on an unresponsive disk: exiting so that \
+             it can be restarted"
         );
         // The log thread writes the line, and would be killed by the exit, so wait for it.
         log.flush();

@@ -366,7 +366,7 @@ impl Core {
 
     fn leave(&mut self, now: Instant) {
         if self.leaving.by.is_none() {
-            tracing::info!("saying goodbye");
+            tracing::info!("leaving the cluster");
             self.leaving.by = Some(now + GOODBYE_WITHIN);
             self.publisher.refresh(now);
             self.machine.leave(now);
@@ -453,7 +453,7 @@ impl Core {
             Event::KeysAnswered(asked, answers) => self.replies.keys_answered(asked, answers),
             Event::ChangeKeys(change) => {
                 if self.key_changes.try_send(change).is_err() {
-                    self.machine.set_keyring(Err("too many changes at once: ask again".to_owned()));
+                    self.machine.set_keyring(Err("too many key changes at once: try again".to_owned()));
                 }
             }
             Event::Left => self.leaving.is_over = true,
@@ -474,7 +474,10 @@ impl Core {
     /// Restarts as a new node if the state is a copy or outdated, provided that nothing depends on the current id.
     fn renew_key(&mut self) {
         if let Some(founding) = self.machine.bootstrap().afresh((self.new_key)()) {
-            tracing::warn!(node = %founding.node_id(), "another record has this node's key; it goes on under a new id");
+            tracing::warn!(
+                node = %founding.node_id(),
+                "another agent has this node's key; continuing under a new node id"
+            );
             let record = NodeRecord { epoch: self.about.epoch, founding };
             self.saving.start_over(record, None);
         }

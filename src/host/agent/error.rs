@@ -41,13 +41,13 @@ pub enum AgentError {
     #[error("{0}")]
     Io(#[from] io::Error),
     /// A second signal interrupted the graceful leave.
-    #[error("stopped by a second signal before the goodbye was said; the others will call this node failed")]
+    #[error("stopped by a second signal before the leave was announced; other members will mark this node as failed")]
     Aborted,
     /// A task exited unexpectedly.
-    #[error("the {0} task ended by itself; this is a defect of the agent, please report it")]
+    #[error("the {0} task exited unexpectedly; this is a bug in the agent, please report it")]
     TaskEnded(&'static str),
     /// A task panicked.
-    #[error("a task failed: {0}; this is a defect of the agent, please report it")]
+    #[error("a task failed: {0}; this is a bug in the agent, please report it")]
     TaskFailed(#[from] JoinError),
 }
 

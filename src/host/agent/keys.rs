@@ -34,8 +34,8 @@ pub(super) fn at_start(
         if !bound.ip().is_loopback() {
             tracing::warn!(
                 %bound,
-                "gossip is not encrypted: whoever reaches this port can join and take members out; make a key with \
-                 `chronik-agent keygen` and give every agent --encrypt-key-file"
+                "gossip is not encrypted: anyone who can reach this port can join and remove members; create a gossip \
+                 key with `chronik-agent keygen` and give every agent --encrypt-key-file"
             );
         }
         return Ok(None);
@@ -89,10 +89,10 @@ pub(super) async fn follow(
         match &keyring {
             Ok(keyring) => {
                 let (sends, keys) = (keyring.sending().id(), keyring.ids().count());
-                tracing::info!(%sends, keys, "the keys are read");
+                tracing::info!(%sends, keys, "loaded the gossip keys");
                 used = keyring.clone();
             }
-            Err(error) => tracing::error!(%error, "the keys stay as they are"),
+            Err(error) => tracing::error!(%error, "cannot update the gossip keys; keeping the current ones"),
         }
         if handle.set_keyring(keyring).await.is_err() {
             return;

@@ -236,7 +236,7 @@ fn subject_of(missing: &Missing, quorum: &Quorum, membership: &Membership) -> Su
         Some(MemberStatus::Failed) => "",
         Some(MemberStatus::Left) => "it left",
         Some(MemberStatus::Alive | MemberStatus::Suspect) if quorum.stale => "",
-        Some(MemberStatus::Alive | MemberStatus::Suspect) => "its server is silent",
+        Some(MemberStatus::Alive | MemberStatus::Suspect) => "its server is unresponsive",
         None => "not seen since this agent started",
     };
     let name = missing.name.clone();

@@ -43,7 +43,10 @@ impl KeptPeers {
         let state = self.state.clone();
         self.writes.spawn_blocking(move || {
             if let Err(error) = state.keep_peers(&peers) {
-                tracing::warn!(%error, "the members' addresses are not kept for the next start: make the state directory writable");
+                tracing::warn!(
+                    %error,
+                    "cannot save the members' addresses for the next start: make the state directory writable"
+                );
             }
         });
     }

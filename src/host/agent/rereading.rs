@@ -47,7 +47,7 @@ impl Keeper {
     ) -> Result<(Self, Configuration), AgentError> {
         let token = config.http_token_file.as_deref().map(Token::read).transpose()?;
         let (configuration, in_use, requests) = Configuration::new(Arc::new(config), token);
-        let hangups = Hangups::catch("a changed file of --config is read by `chronik-agent config reload`");
+        let hangups = Hangups::catch("run `chronik-agent config reload` to reload the --config file");
         Ok((Self { sources, levels, in_use, requests, hangups }, configuration))
     }
 
@@ -111,16 +111,16 @@ fn check(used: &Config, sources: &Sources, wanted: Wanted) -> Result<Checked, St
 /// Logs one line per change, or the error.
 fn tell(changed: &Answered) {
     match changed {
-        Ok(changes) if changes.is_empty() => tracing::info!("the configuration is read: nothing has changed"),
+        Ok(changes) if changes.is_empty() => tracing::info!("reloaded the configuration: nothing has changed"),
         Ok(changes) => {
             for change in changes {
                 if change.waits {
-                    tracing::warn!("{change}: type `systemctl restart chronik-agent`");
+                    tracing::warn!("{change}: run `systemctl restart chronik-agent`");
                 } else {
                     tracing::info!("{change}");
                 }
             }
         }
-        Err(error) => tracing::error!("the configuration stays as it is: {error}"),
+        Err(error) => tracing::error!("cannot apply the new configuration; keeping the current one: {error}"),
     }
 }

@@ -131,7 +131,7 @@ impl Saving {
         }
         let unwritten = match machine.fault() {
             _ if machine.is_durable() => None,
-            _ if self.starts_over => Some("this node was told to forget everything".to_owned()),
+            _ if self.starts_over => Some("this node is being reset".to_owned()),
             fault => fault.map(ToString::to_string),
         };
         Some(unwritten.map_or(Ok(()), |why| Err(Unwritten(why))))
@@ -178,7 +178,7 @@ impl Saving {
             Ok(()) => {
                 machine.saved(*save, now);
                 if before.is_some() && machine.fault().is_none() {
-                    tracing::info!("the record is written: this agent votes again");
+                    tracing::info!("the state file was written: this agent can vote in bootstrap again");
                 }
             }
             Err(why) => {
@@ -199,12 +199,12 @@ impl Saving {
         self.starts_over = result.is_ok();
         let answer = match result {
             Ok(()) => Ok(record.founding.node_id()),
-            Err(why) => Err(NotDone::Unwritten(Unwritten(format!("nothing is forgotten: {why}")))),
+            Err(why) => Err(NotDone::Unwritten(Unwritten(format!("the node was not reset: {why}")))),
         };
         match (reply, answer) {
             (Some(reply), answer) => replies.await_turn(reply, answer),
             (None, Ok(_)) => {}
-            (None, Err(why)) => tracing::error!("the record of a new node is not written: {why}"),
+            (None, Err(why)) => tracing::error!("cannot write the new node's state file: {why}"),
         }
     }
 }

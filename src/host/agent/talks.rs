@@ -99,9 +99,10 @@ impl Talks {
     fn hand_on(&mut self, wished: Wished, machine: &mut Machine, now: Instant) {
         let Err(refused) = self.reporter.try_send(wished) else { return };
         let text = match refused {
-            mpsc::error::TrySendError::Full(_) => "too many wishes wait here: ask again in a moment",
+            mpsc::error::TrySendError::Full(_) => "too many membership change requests are queued: retry in a moment",
             mpsc::error::TrySendError::Closed(_) => {
-                "no server is asked here: say it at an agent with --server, or start this one with it"
+                "this agent has no --server: run the command on an agent that has one, or restart this agent with \
+                 --server"
             }
         };
         let granted = Granted { verdict: Verdict::Refused, text: text.to_owned(), newcomer: None };

@@ -62,8 +62,8 @@ impl Tolls {
             self.told = Some(now);
             tracing::warn!(
                 budget = "core_milliseconds", %from, limit = AT_ONCE.as_secs_f64() * 1000.0, refused = self.refused,
-                "a bound for others is reached: this source takes more than its share of the agent's time; told at most \
-                 once a minute"
+                "a resource limit for peers and clients was reached: this source is using more than its share of the \
+                 agent's time (logged at most once a minute)"
             );
         }
         false

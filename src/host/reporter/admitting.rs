@@ -80,7 +80,7 @@ impl Admitting {
         };
         match answer {
             Err(refused) => granted(Verdict::Refused, refused.to_string()),
-            Ok(Asked::Done) => granted(Verdict::Done, "it is as it was asked for".to_owned()),
+            Ok(Asked::Done) => granted(Verdict::Done, "the cluster is already in the requested state".to_owned()),
             Ok(Asked::Waits(wait)) => granted(Verdict::Waits, wait.sentence()),
             Ok(Asked::Does(plan)) => {
                 let newcomer = matches!(plan.step.change, Change::Remove(..))
@@ -123,16 +123,16 @@ fn understood(verb: Verb, node: &str, look: &Look) -> Understood {
         (Verb::Remove | Verb::Replace, [_, _, ..], _) => {
             let all: Vec<String> = members.iter().map(|(id, _)| id.to_string()).collect();
             let all = all.join(", ");
-            refuse(format!("several members are called {node:?}: name one by what follows the `/` in {all}"))
+            refuse(format!("several members are called {node:?}: specify one by the part after the `/` in {all}"))
         }
         (Verb::Remove, [], _) if !agents.is_empty() => {
-            let text = format!("{node} is not on the server's list");
+            let text = format!("{node} is not in the cluster configuration");
             Err(Granted { verdict: Verdict::Done, text, newcomer: None })
         }
         // For a replacement, the old member has already been removed, so only adding remains.
         (Verb::Add | Verb::Replace, _, [(id, _)]) => Ok(Ask::Add(**id)),
         (Verb::Add | Verb::Replace, _, [_, _, ..]) => refuse(format!(
-            "several agents are called {node:?}: name one by its id, which `chronik-agent members` lists"
+            "several agents are called {node:?}: specify one by its id, which `chronik-agent members` lists"
         )),
         (Verb::Add, _, []) if !agents.is_empty() => {
             refuse(format!("agent {node} is not alive: start it first"))

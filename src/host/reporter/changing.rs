@@ -187,7 +187,7 @@ impl Changing {
         let gone = self.admitting.gone_beside(change, &safeguards.assume_up(look), now());
         let agents = &self.handle.snapshot().membership;
         let Some(member_change) = member_change(change, look, agents, &gone) else {
-            let problem = "its agent announces no address for other members: give it --endpoint".to_owned();
+            let problem = "its agent announces no peer address: start it with --endpoint".to_owned();
             return Err(AskError {
                 place: self.driver.place(),
                 path: String::new(),
@@ -247,7 +247,7 @@ impl Changing {
         let ability = self.driver.ability().ok_or_else(|| {
             let kind = self.driver.kind().word();
             refused(format!(
-                "nothing here can change the members of {kind}: put `admit` and `remove` beside `members`"
+                "cannot change the members of {kind}: add `admit` and `remove` hooks next to the `members` hook"
             ))
         });
         let granted = match ability.and_then(|ability| Ok((ability, ready?))) {
@@ -263,7 +263,7 @@ impl Changing {
                             self.tell_newcomer(&change, &answer, &cluster, look).await?;
                             Granted { verdict: Verdict::Made, text: format!("{change}: done"), ..granted }
                         }
-                        Err(error) => refused(format!("{change}: {error}; ask again in a moment")),
+                        Err(error) => refused(format!("{change}: {error}; retry in a moment")),
                     },
                     (_, granted) => granted,
                 }

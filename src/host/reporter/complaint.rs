@@ -44,7 +44,7 @@ impl Complaint {
     pub(super) fn end(&mut self, now: Instant) {
         if self.said.take().is_some() {
             self.at = Some(now);
-            tracing::info!(server = %self.server, "the server is well again");
+            tracing::info!(server = %self.server, "the server is healthy again");
         }
     }
 }

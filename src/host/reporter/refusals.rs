@@ -43,7 +43,7 @@ impl Refusals {
     pub(super) fn trouble(&self, now: Instant) -> Option<String> {
         let (change, error, _) = self.current(now)?;
         let persists = matches!(error.fault, Fault::Secret(_)) || self.count >= STUCK_AFTER;
-        persists.then(|| format!("the leader does not {change}: {error}"))
+        persists.then(|| format!("the leader cannot {change}: {error}"))
     }
 
     /// Returns true, at most once per [`TRANSFER_INTERVAL`], if the leader is stuck although every voter is up.

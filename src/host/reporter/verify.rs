@@ -38,7 +38,7 @@ impl Verifier<'_> {
                  it with `chronik-agent bootstrap complete`"
             )),
             Belonging::Other(_) => Some(format!(
-                "{kind} at {place} is in the wrong cluster: it reports cluster {}, but was told to be in {expected}; \
+                "{kind} at {place} is in the wrong cluster: it reports cluster {}, but should be in {expected}; \
                  {WRONG_CLUSTER_FIX}",
                 self.answer.identity.group
             )),
@@ -69,8 +69,8 @@ impl Verifier<'_> {
         let missing: Vec<&str> = missing.map(|agent| agent.name.as_str()).collect();
         (missing.len() > cluster.voters.len() / 2).then(|| {
             format!(
-                "{} at {} is in the wrong cluster: it was told to be in {}, but does not list the running voters {}; if this \
-                 persists, {WRONG_CLUSTER_FIX}",
+                "{} at {} is in the wrong cluster: it should be in {}, but does not list the running voters {}; if \
+                 this persists, {WRONG_CLUSTER_FIX}",
                 driver.kind().word(),
                 driver.place(),
                 cluster.id,
@@ -103,19 +103,19 @@ impl Verifier<'_> {
         }
         let problem = match other {
             None if addresses.is_empty() => format!(
-                "{} at {url} is member {}, of which no agent knows: start it with the number that its agent has, or say with \
-                 --server where the one beside this agent is asked",
+                "{} at {url} is member {}, which no agent knows: start it with the member number that its agent has, \
+                 or point --server at this agent's local server",
                 kind.word(),
                 answer.identity.member
             ),
             Some(other) => format!(
-                "{} at {url} is the server beside {}: say with --server where the one beside this agent is asked",
+                "{} at {url} is the local server of agent {}: point --server at this agent's local server",
                 kind.word(),
                 other.name
             ),
             None => format!(
-                "{} at {url} has the address {} for other members, which this agent does not announce: announce it with \
-                 --endpoint, or say with --server where the one beside this agent is asked",
+                "{} at {url} has the peer address {}, which this agent does not announce: announce it with \
+                 --endpoint, or point --server at this agent's local server",
                 kind.word(),
                 addresses[0]
             ),

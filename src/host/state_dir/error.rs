@@ -47,7 +47,9 @@ pub enum StateError {
     },
     /// The record is in a legacy format without node keys, and holds a vote or a cluster.
     #[error(
-        "{} is of an earlier version, in which nodes had no keys, and holds a vote or a cluster: run `chronik-agent bootstrap reset`, and where servers hold data, once each has, `chronik-agent bootstrap adopt`",
+        "{} was written by an earlier version, in which nodes had no keys, and holds a vote or a cluster: run \
+         `chronik-agent bootstrap reset`, and if the servers hold data, run `chronik-agent bootstrap adopt` once \
+         every node has been reset",
         .path.display()
     )]
     Former {
@@ -56,7 +58,8 @@ pub enum StateError {
     },
     /// The file is corrupt, or is not one of the agent's records.
     #[error(
-        "{} does not read ({problem}); an older copy would take votes back: run `chronik-agent bootstrap reset`, or remove the whole directory, to start as a new node",
+        "{} is unreadable ({problem}); restoring an older copy would undo bootstrap votes: run `chronik-agent \
+         bootstrap reset`, or remove the whole directory, to start as a new node",
         .path.display()
     )]
     Damaged {
@@ -83,21 +86,23 @@ impl StateError {
 fn remedy(error: &io::Error) -> &'static str {
     let is = |errnos: &[Errno]| errnos.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()));
     if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
-        "make room there"
+        "free some disk space"
     } else if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
         "find out why it is mounted read-only, and mount it for writing"
     } else if is(&[Errno::IO]) {
-        "look at the disk"
+        "check the disk"
     } else if is(&[Errno::MFILE, Errno::NFILE]) {
         "raise the limit of open files (ulimit -n, LimitNOFILE=)"
     } else if is(&[Errno::NOLCK, Errno::NOSYS, Errno::OPNOTSUPP]) {
-        "that file system has no locks, as NFS without its lock service: put the directory on a local disk, or mount it with locks"
+        "that file system does not support locks, like NFS without its lock service: put the directory on a local \
+         disk, or mount it with locks"
     } else if is(&[Errno::INVAL]) {
-        "that file system does not keep what is written to it, as some shared folders, CIFS and 9p: put the directory on a local disk"
+        "that file system does not support durable writes, like some shared folders, CIFS and 9p: put the directory \
+         on a local disk"
     } else if is(&[Errno::STALE, Errno::TIMEDOUT, Errno::NOTCONN, Errno::HOSTDOWN]) {
-        "look at the server of that network disk"
+        "check the server of that network file system"
     } else if is(&[Errno::NOTDIR, Errno::LOOP, Errno::NAMETOOLONG]) {
-        "something that is no directory stands in its way: name another one"
+        "part of the path is not a valid directory: specify another path"
     } else {
         "give the agent's user a directory it may write to"
     }

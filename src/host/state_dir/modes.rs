@@ -20,7 +20,7 @@ pub(super) const FILE_MODE: u32 = 0o600;
 /// A directory that is open to others and contains unrelated files is rejected instead, because it may be a system
 /// directory. A directory owned by another user is used unchanged, because that is common for container volumes.
 pub(super) fn tighten(dir: &Path) -> Result<(), StateError> {
-    let failed = |error| StateError::Io { path: dir.to_owned(), action: "look at its mode", error };
+    let failed = |error| StateError::Io { path: dir.to_owned(), action: "read its permissions", error };
     let found = fs::metadata(dir).map_err(failed)?;
     let mode = found.permissions().mode() & 0o777;
     if found.uid() != rustix::process::geteuid().as_raw() {
@@ -48,7 +48,10 @@ pub(super) fn tighten(dir: &Path) -> Result<(), StateError> {
         }
     }
     if open {
-        tracing::warn!(path = %dir.display(), was = format_args!("{mode:04o}"), "the state directory was open to others, and is so no more");
+        tracing::warn!(
+            path = %dir.display(), was = format_args!("{mode:04o}"),
+            "the state directory was accessible to other users; its permissions have been restricted"
+        );
         set(dir, DIR_MODE)?;
     }
     Ok(())
@@ -57,7 +60,7 @@ pub(super) fn tighten(dir: &Path) -> Result<(), StateError> {
 fn set(path: &Path, mode: u32) -> Result<(), StateError> {
     fs::set_permissions(path, Permissions::from_mode(mode)).map_err(|error: io::Error| StateError::Io {
         path: path.to_owned(),
-        action: "take the rights of others away",
+        action: "restrict its permissions",
         error,
     })
 }

@@ -34,12 +34,12 @@ pub(super) enum Unsealed<T> {
 pub(super) fn unseal<T: DeserializeOwned>(file: &[u8]) -> Result<Unsealed<T>, String> {
     let former = FORMER.iter().find_map(|format| file.strip_prefix(format.as_bytes()));
     let text = former.or_else(|| file.strip_prefix(FORMAT.as_bytes()));
-    let text = text.ok_or("it is no record of this agent")?;
-    let end = text.iter().position(|byte| *byte == b'\n').ok_or("it is cut short")?;
+    let text = text.ok_or("it is not a chronik-agent state file")?;
+    let end = text.iter().position(|byte| *byte == b'\n').ok_or("it is truncated")?;
     let (sum, json) = (&text[..end], &text[end + 1..]);
-    let json = json.strip_suffix(b"\n").ok_or("it is cut short")?;
+    let json = json.strip_suffix(b"\n").ok_or("it is truncated")?;
     if sum != checksum(json).as_bytes() {
-        return Err("its checksum does not fit".to_owned());
+        return Err("its checksum does not match".to_owned());
     }
     if former.is_some() {
         return Ok(Unsealed::Former(json.to_owned()));

@@ -19,7 +19,7 @@ use crate::{
 const MAX_JOINS: usize = 16;
 /// Error for a join request that exceeds the concurrency limit.
 const TOO_MANY_JOINS: &str =
-    "not dialled: too many requests to join are under way; ask again in a few seconds";
+    "not contacted: too many join requests are in progress; retry in a few seconds";
 
 impl Core {
     /// Returns the channel on which the local server's health is published.
