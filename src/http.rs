@@ -82,7 +82,7 @@ pub async fn serve(
     let (local, exposed) = (places(), places());
     let mut loops = JoinSet::new();
     for listener in listeners {
-        tracing::info!(at = %listener.addr(), "the API listens");
+        tracing::info!(at = %listener.addr(), "the API is listening");
         let places = match listener.reach() {
             Reach::Local => &local,
             Reach::Exposed => &exposed,
@@ -91,7 +91,10 @@ pub async fn serve(
     }
     tokio::select! {
         () = shutdown => {}
-        Some(ended) = loops.join_next() => tracing::error!(?ended, "a listener of the API ended, which is a defect of the agent: restart it, and please report it"),
+        Some(ended) = loops.join_next() => tracing::error!(
+            ?ended,
+            "an API listener stopped unexpectedly: restart the agent, and please report this bug"
+        ),
     }
     stop.send_replace(true);
     while loops.join_next().await.is_some() {}

@@ -76,7 +76,7 @@ fn addrs(request: &api::JoinRequest) -> Result<Vec<SocketAddr>, Problem> {
     let parse = |text: &String| {
         gossip_addr(text).ok_or_else(|| {
             Problem::bad_request(format!(
-                "{text:?} is no address: send ADDR or ADDR:PORT; names are not looked up here, --retry-join does that"
+                "{text:?} is not a valid address: send ADDR or ADDR:PORT; for a host name, use --retry-join"
             ))
         })
     };

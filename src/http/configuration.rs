@@ -58,7 +58,7 @@ pub(super) async fn set(State(api): State<Api>, headers: HeaderMap, body: Body) 
     let SetRequest { tags, log_level } = read(&headers, body, SET_SHAPE).await?;
     for (key, value) in &tags {
         check_tag_value(value.as_deref().unwrap_or_default()).map_err(|error| {
-            Problem::bad_request(format!("tag {key}: the value is none: write {}", error.rule))
+            Problem::bad_request(format!("tag {key}: invalid value: write {}", error.rule))
         })?;
     }
     change(&api, Wanted::Saying { tags, log_level }).await

@@ -85,7 +85,7 @@ impl Route {
             "responses": {
                 "200": {"description": "Done.", "content": answer},
                 "default": {
-                    "description": "An error, with its remedy.",
+                    "description": "An error, with a suggested fix.",
                     "content": {"application/problem+json": {"schema": problem}},
                 },
             },
@@ -119,7 +119,8 @@ pub(super) fn document(routes: &[Route]) -> Value {
         "info": {
             "title": "chronik-agent",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "The local API of an agent. Fields may be added to answers at any time; ignore those that you do not know.",
+            "description": "The local API of an agent. Fields may be added to responses at any time; \
+                            ignore unknown fields.",
         },
         "paths": paths,
         "components": {"schemas": schemas},

@@ -37,8 +37,8 @@ fn require_own_name(request: &Request, local: IpAddr, allowed: &[String]) -> Res
         return Err(Problem::new(
             StatusCode::MISDIRECTED_REQUEST,
             format!(
-                "this agent is not {asked:?}: ask it as localhost or {local}, or start it with --http-allow-host and \
-                 that name"
+                "host {asked:?} is not allowed: connect to localhost or {local}, or start the agent with \
+                 --http-allow-host and that name"
             ),
         ));
     }
@@ -46,7 +46,7 @@ fn require_own_name(request: &Request, local: IpAddr, allowed: &[String]) -> Res
         Some(origin) if origin.split_once("://").is_none_or(|(_, origin)| origin != asked) => {
             Err(Problem::new(
                 StatusCode::FORBIDDEN,
-                format!("a page of {origin} may not ask this agent: use the command line"),
+                format!("cross-origin requests from {origin} are not allowed: use the command line"),
             ))
         }
         Some(_) | None => Ok(()),

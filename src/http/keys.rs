@@ -44,7 +44,7 @@ pub(super) async fn install(
     let request: InstallRequest = read(&headers, body, INSTALL_SHAPE).await?;
     let text = Zeroizing::new(request.key);
     let key = Key::parse(text.trim())
-        .ok_or_else(|| Problem::bad_request(format!("`key` is no key: {INSTALL_SHAPE}")))?;
+        .ok_or_else(|| Problem::bad_request(format!("`key` is not a valid gossip key: {INSTALL_SHAPE}")))?;
     carry_out(&api, KeyChange::Install(key)).await
 }
 
@@ -97,7 +97,7 @@ async fn ask(api: &Api, change: Option<KeyChange>) -> Result<Vec<MemberKeys>, Pr
     members.ok_or_else(|| {
         Problem::new(
             StatusCode::CONFLICT,
-            "this agent was started without keys: give every agent --encrypt-key-file first",
+            "this agent was started without gossip keys: give every agent --encrypt-key-file first",
         )
     })
 }
@@ -114,7 +114,7 @@ fn row(snapshot: &Snapshot, member: MemberKeys, change: Option<&KeyChange>) -> M
     let name = snapshot.membership.members.get(&id).map(|member| member.name.clone());
     let undone = |keys: &[KeyId]| {
         let late = change.is_some_and(|change| !change.is_done(keys));
-        late.then(|| format!("not done within {} s: ask for the list again", DONE_WITHIN.as_secs()))
+        late.then(|| format!("not done within {} s: check with `chronik-agent keys list`", DONE_WITHIN.as_secs()))
     };
     let (keys, error) = match state {
         Ok(KeyState { keys, trouble }) => {

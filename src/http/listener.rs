@@ -199,13 +199,13 @@ async fn require_free(path: &Path) -> Result<(), String> {
         return Ok(());
     };
     if !found.file_type().is_socket() {
-        return Err("something that is no socket is there: choose another --http".to_owned());
+        return Err("the path exists and is not a socket: choose another --http".to_owned());
     }
     match UnixStream::connect(path).await {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
         Err(error) => {
-            Err(format!("whether the socket there is in use cannot be told: {error}; choose another --http"))
+            Err(format!("cannot check whether the existing socket is in use: {error}; choose another --http"))
         }
-        Ok(_) => Err("address in use: another agent answers there; choose another --http".to_owned()),
+        Ok(_) => Err("address in use: another agent is listening there; choose another --http".to_owned()),
     }
 }

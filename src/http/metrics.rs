@@ -117,10 +117,10 @@ impl Collector for OfProcess {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let (Self(Some(process)), mut page) = (self, Page(encoder)) else { return Ok(()) };
         let seconds = process.processors.as_secs_f64();
-        page.counter("process_cpu_seconds", "Time of this process on processors.", [(NONE, seconds)])?;
+        page.counter("process_cpu_seconds", "CPU time used by this process, in seconds.", [(NONE, seconds)])?;
         page.gauge(
             "process_resident_memory_bytes",
-            "Memory of this process that is there.",
+            "Resident memory of this process, in bytes.",
             [(NONE, process.resident)],
         )?;
         page.gauge(
@@ -154,7 +154,7 @@ impl Collector for View {
         discovery(page, snapshot)?;
         budgets(page, || snapshot.budgets.iter().chain([&self.own]))?;
         told(page, snapshot)?;
-        let help = "How often the configuration was read, the first time included.";
+        let help = "Number of times the configuration was loaded, including at startup.";
         page.counter("config_readings", help, [(NONE, self.readings)])?;
         counters(page, snapshot)
     }
@@ -190,8 +190,8 @@ fn members(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     let count = |status| members().filter(|member| member.status == status).count();
     let counts =
         [Alive, Suspect, Failed, Left].map(|status| ([("status", status.to_string())], count(status)));
-    page.gauge("members", "Members in the view, by status.", counts)?;
-    let help = "Changes of the membership that a reader can see.";
+    page.gauge("members", "Members known to this agent, by status.", counts)?;
+    let help = "Number of membership changes visible to API clients.";
     page.gauge("membership_index", help, [(NONE, snapshot.membership.index)])?;
     let mut rtts: Vec<Duration> = members().filter_map(|member| member.rtt).collect();
     rtts.sort_unstable();
@@ -202,7 +202,7 @@ fn members(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     });
     page.gauge("rtt_seconds", help, quantiles)?;
     let help =
-        "How far off estimated round trips are, by this agent's own account; absent before the first probe.";
+        "This agent's estimate of the error in its round-trip time predictions; absent before the first probe.";
     let own = snapshot.myself().and_then(|member| member.coordinate);
     page.gauge("coordinate_error", help, own.map(|own| (NONE, (own.error() * 1000.0).round() / 1000.0)))
 }
@@ -212,17 +212,17 @@ fn quorum(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     let quorum = &snapshot.quorum;
     let statuses = [(Forming, "forming"), (Quorate, "quorate"), (Lost, "lost"), (Conflict, "conflict")];
     let statuses = statuses.map(|(status, name)| ([("status", name)], u32::from(quorum.status == status)));
-    page.gauge("quorum_status", "1 for the status that the quorum has, 0 for the others.", statuses)?;
+    page.gauge("quorum_status", "1 for the current quorum status, 0 for the others.", statuses)?;
     for (name, help, value) in [
-        ("voters", "Voters of the cluster, or those expected before its founding.", quorum.voters),
+        ("voters", "Voters in the cluster, or the expected number before bootstrap.", quorum.voters),
         ("voters_alive", "Voters that are alive.", quorum.voters_alive),
         ("voters_required", "Voters that must be alive for a majority.", quorum.required),
-        ("quorum_stale", "Whether the view is old.", usize::from(quorum.stale)),
+        ("quorum_stale", "Whether this agent's view of the quorum is stale.", usize::from(quorum.stale)),
     ] {
         page.gauge(name, help, [(NONE, value)])?;
     }
     let away = snapshot.notices.quorum_away(snapshot.taken).as_secs_f64();
-    page.counter("quorum_lost_seconds", "Time without a majority, all in all.", [(NONE, away)])
+    page.counter("quorum_lost_seconds", "Total time without a quorum.", [(NONE, away)])
 }
 
 fn bootstrap(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
@@ -232,26 +232,26 @@ fn bootstrap(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
         .map(|decision| ([("decision", decision.as_str())], u32::from(facts.decision == *decision)));
     page.gauge(
         "bootstrap_decision",
-        "1 for the decision that the server is given, 0 for the others.",
+        "1 for the current bootstrap decision, 0 for the others.",
         decisions,
     )?;
     let codes = founding::codes(&snapshot.founding).into_iter().map(|code| ([("code", code)], 1_u32));
-    page.gauge("bootstrap_reason", "1 for each reason to wait, for a conflict, or a fault.", codes)?;
+    page.gauge("bootstrap_reason", "1 for each active wait, conflict or fault reason code.", codes)?;
     let cluster = facts.cluster_id.map(|id| ([("cluster_id", id.to_string())], 1_u32));
-    page.gauge("cluster_info", "1 where a cluster is known; the label says which.", cluster)?;
+    page.gauge("cluster_info", "1 if a cluster is known; the label holds its id.", cluster)?;
     let is_conflict = facts.decision == DecisionName::Conflict;
     for (name, help, value) in [
         (
             "conflict",
-            "Whether two clusters, or two agents with one id, claim to be this one.",
+            "Whether there is a split brain, or another agent has this agent's id.",
             is_conflict.into(),
         ),
         (
             "established",
-            "Whether a server reported that the cluster's group exists.",
+            "Whether a server has reported that the cluster exists.",
             facts.established.into(),
         ),
-        ("config_index", "How new the list of voters is.", facts.config_index),
+        ("config_index", "Index of the latest known voter configuration.", facts.config_index),
     ] {
         page.gauge(name, help, [(NONE, value)])?;
     }
@@ -267,23 +267,23 @@ fn server(page: &mut Page<'_>, snapshot: &Snapshot, has_heartbeat: bool) -> fmt:
     let leads = |seen: &Seen| seen.leader.as_ref().is_some_and(|leader| leader.id == Some(snapshot.about.id));
     let troubles = seen.map(|seen| seen.troubles.len() as u64);
     for (name, help, value) in [
-        ("server_up", "Whether the server reports itself, or answers; absent where nothing is known.", up),
+        ("server_up", "Whether the local server sends heartbeats or responds; absent if unknown.", up),
         (
             "server_has_leader",
-            "Whether the server sees a leader, by its driver.",
+            "Whether the local server sees a leader, according to its driver.",
             answering.map(|seen| seen.leader.is_some().into()),
         ),
         (
             "server_leads",
-            "Whether the server leads, by its driver.",
+            "Whether the local server is the leader, according to its driver.",
             answering.map(|seen| leads(seen).into()),
         ),
         (
             "server_applied_index",
-            "Index that the server has applied, by its driver.",
+            "Applied index of the local server, according to its driver.",
             seen.and_then(|seen| seen.applied),
         ),
-        ("server_troubles", "Troubles with the server that its driver knows of.", troubles),
+        ("server_troubles", "Problems with the local server reported by its driver.", troubles),
     ] {
         page.gauge(name, help, value.map(|value| (NONE, value)))?;
     }
@@ -296,17 +296,17 @@ fn discovery(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     let labels =
         |number: u32, provider| [("provider", String::from(provider)), ("number", number.to_string())];
     let polls = reports().map(|(number, report)| (labels(number, report.provider), report.polls));
-    page.counter("provider_polls", "How often the provider was asked.", polls)?;
+    page.counter("provider_polls", "Number of times the provider was polled.", polls)?;
     let failures = reports().map(|(number, report)| (labels(number, report.provider), report.failures));
     page.gauge("provider_failures", "Polls that have failed in a row.", failures)?;
     let addrs = reports().map(|(number, report)| (labels(number, report.provider), report.addrs.len()));
-    page.gauge("provider_addrs", "Addresses in the last good answer.", addrs)?;
+    page.gauge("provider_addrs", "Addresses returned by the last successful poll.", addrs)?;
     let answered = reports().filter_map(|(number, report)| {
         Some((labels(number, report.provider), unix(snapshot, report.answered?)))
     });
     page.gauge(
         "provider_answered_seconds",
-        "When the provider gave its last good answer, in seconds since the Unix epoch.",
+        "Time of the provider's last successful poll, in seconds since the Unix epoch.",
         answered,
     )?;
     let took = reports()
@@ -316,11 +316,11 @@ fn discovery(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
 
 fn budgets<'a, I: Iterator<Item = &'a Use>>(page: &mut Page<'_>, all: impl Fn() -> I) -> fmt::Result {
     let name = |budget: &Use| [("budget", budget.name)];
-    let help = "Part of a bound on what others may have of this agent that is taken.";
+    let help = "Current usage of a resource that this agent limits for peers and clients.";
     page.gauge("budget_used", help, all().map(|budget| (name(budget), budget.used)))?;
-    page.gauge("budget_limit", "The bound.", all().map(|budget| (name(budget), budget.limit)))?;
+    page.gauge("budget_limit", "Limit on the resource.", all().map(|budget| (name(budget), budget.limit)))?;
     let refused = all().map(|budget| (name(budget), budget.refused));
-    page.counter("budget_refused", "Times that there was not enough.", refused)
+    page.counter("budget_refused", "Requests refused because the resource limit was reached.", refused)
 }
 
 /// Writes the counters for operator events, log lines and state file writes.
@@ -329,15 +329,15 @@ fn told(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
         EventName::ALL.iter().map(|event| ([("event", event.word())], snapshot.notices.count(*event)));
     page.counter(
         "notices",
-        "Events of which people were told, such as members that came, failed or left.",
+        "Events reported to operators, such as members joining, failing or leaving.",
         notices,
     )?;
     let lines = log::lines().map(|(level, lines)| ([("level", level.as_str().to_lowercase())], lines));
     page.counter("log_lines", "Lines in the log of this process, by level.", lines)?;
     let writes = snapshot.writes;
-    page.counter("state_writes", "Writes of this agent's record to the disk.", [(NONE, writes.ended)])?;
-    page.counter("state_writes_failed", "Those that the disk refused.", [(NONE, writes.failed)])?;
-    page.counter("state_write_seconds", "Time that they took in all.", [(NONE, writes.took.as_secs_f64())])
+    page.counter("state_writes", "Writes of this agent's state file.", [(NONE, writes.ended)])?;
+    page.counter("state_writes_failed", "Failed writes of the state file.", [(NONE, writes.failed)])?;
+    page.counter("state_write_seconds", "Total time spent writing the state file.", [(NONE, writes.took.as_secs_f64())])
 }
 
 fn counters(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {

@@ -74,7 +74,8 @@ impl Query {
         let index = self.one("index")?.map(|text| {
             text.parse().map_err(|_| {
                 Problem::bad_request(format!(
-                    "`index={text}` is no index: send the X-Chronik-Index of the last answer, or leave it out"
+                    "`index={text}` is not a valid index: send the X-Chronik-Index of the last response, \
+                     or leave it out"
                 ))
             })
         });
@@ -82,7 +83,7 @@ impl Query {
         match (index.transpose()?, wait) {
             (Some(index), wait) => Ok(Some(Poll { index, wait: wait.unwrap_or(WAIT_DEFAULT) })),
             (None, Some(_)) => Err(Problem::bad_request(
-                "`wait` needs `index`: send the X-Chronik-Index of the last answer with it",
+                "`wait` needs `index`: send the X-Chronik-Index of the last response with it",
             )),
             (None, None) => Ok(None),
         }
@@ -92,19 +93,19 @@ impl Query {
 fn unknown(key: &str, known: &[&str]) -> Problem {
     let all: Vec<&str> = known.iter().copied().chain(POLL_KEYS).collect();
     let remedy = nearest(key, all.iter().copied())
-        .map_or_else(|| format!("known here: {}", all.join(", ")), |near| format!("did you mean `{near}`?"));
+        .map_or_else(|| format!("valid keys: {}", all.join(", ")), |near| format!("did you mean `{near}`?"));
     Problem::bad_request(format!("unknown query key `{key}`: {remedy}"))
 }
 
 fn wait(text: &str) -> Result<Duration, Problem> {
     let wait = humantime::parse_duration(text).map_err(|_| {
         Problem::bad_request(format!(
-            "`wait={text}` is no duration: write it as 30s, 500ms or 2m, at most 10m"
+            "`wait={text}` is not a valid duration: write it as 30s, 500ms or 2m, at most 10m"
         ))
     })?;
     if wait > WAIT_MAX {
         return Err(Problem::bad_request(format!(
-            "`wait={text}` is too long: wait at most 10m, and ask again"
+            "`wait={text}` is too long: wait at most 10m, then repeat the request"
         )));
     }
     Ok(wait)
@@ -129,12 +130,12 @@ mod tests {
         assert_eq!(poll("index=7"), Ok(Some(Poll { index: 7, wait })));
         assert_eq!(poll(""), Ok(None));
         for (text, detail) in [
-            ("wait=2s", "`wait` needs `index`: send the X-Chronik-Index of the last answer with it"),
-            ("index=1&wait=11m", "`wait=11m` is too long: wait at most 10m, and ask again"),
-            ("index=1&wait=30", "`wait=30` is no duration: write it as 30s, 500ms or 2m, at most 10m"),
+            ("wait=2s", "`wait` needs `index`: send the X-Chronik-Index of the last response with it"),
+            ("index=1&wait=11m", "`wait=11m` is too long: wait at most 10m, then repeat the request"),
+            ("index=1&wait=30", "`wait=30` is not a valid duration: write it as 30s, 500ms or 2m, at most 10m"),
             (
                 "index=-1",
-                "`index=-1` is no index: send the X-Chronik-Index of the last answer, or leave it out",
+                "`index=-1` is not a valid index: send the X-Chronik-Index of the last response, or leave it out",
             ),
             ("index=1&index=2", "`index` is given twice: give it once"),
         ] {
@@ -146,7 +147,7 @@ mod tests {
     fn unknown_keys_and_values_name_the_nearest() {
         let detail = "unknown query key `state`: did you mean `status`?";
         assert_eq!(query("state=alive").unwrap_err(), Problem::bad_request(detail));
-        let detail = "unknown query key `q`: known here: status, role, tag, index, wait";
+        let detail = "unknown query key `q`: valid keys: status, role, tag, index, wait";
         assert_eq!(query("q=1").unwrap_err(), Problem::bad_request(detail));
         let statuses = |text| query(text).and_then(|query| query.choices::<MemberStatus>("status"));
         let expected = vec![MemberStatus::Alive, MemberStatus::Left];

@@ -29,8 +29,8 @@ impl Requests {
 
     /// Registers the request metrics. The registry appends a full stop to each help text.
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register("http_requests", "Answers of this API, by status", self.answers.clone());
-        let help = "Time to an answer, but for requests that wait for a change";
+        registry.register("http_requests", "HTTP API responses, by status", self.answers.clone());
+        let help = "HTTP API response time, excluding long polls";
         registry.register("http_request_seconds", help, self.seconds.clone());
     }
 

@@ -52,50 +52,54 @@ fn members() -> Vec<Route> {
             .polls(),
         delete(
             "/v1/members/{id}",
-            "an operator forgets a failed or left member, until it shows that it lives",
+            "forget a failed or left member until it is seen alive again",
             act::forget,
         )
         .answers::<api::ForgetAnswer>(),
-        get("/v1/rtt", "the round trip between two members", rtt::get)
+        get("/v1/rtt", "the round-trip time between two members", rtt::get)
             .answers::<api::rtt::Rtt>()
             .asks(&["from", "to"]),
-        get("/v1/reachability", "who reaches whom, by UDP or TCP, as each agent says", reachability::get)
+        get(
+            "/v1/reachability",
+            "which members can reach each other over UDP or TCP, as reported by each agent",
+            reachability::get,
+        )
             .answers::<api::reachability::Reachability>(),
         get("/v1/self", "this agent: its id, addresses and server", about::myself)
             .answers::<api::former_id::SelfResponse>()
             .polls(),
         get("/v1/quorum", "the quorum as this agent sees it", quorum::get).answers::<api::Quorum>().polls(),
-        get("/v1/bootstrap", "the decision: what the server is to do", local_server::get)
+        get("/v1/bootstrap", "the bootstrap decision: what the local server should do", local_server::get)
             .answers::<api::founding::Bootstrap>()
             .asks(&["look", "server_id"])
             .polls(),
         put(
             "/v1/bootstrap/established",
-            "the server reports that its group exists, and who votes in it; the highest index wins",
+            "the server reports that its cluster exists and lists the voters; the highest index wins",
             founding::established,
         )
         .takes::<api::founding::EstablishedRequest>()
         .answers::<api::founding::Bootstrap>(),
-        delete("/v1/bootstrap/established", "the server takes that report back", founding::retract)
+        delete("/v1/bootstrap/established", "the server retracts its report that the cluster exists", founding::retract)
             .answers::<api::founding::Bootstrap>(),
         post(
             "/v1/bootstrap/override",
-            "an operator names the founders, against what is known",
+            "force a bootstrap with the given founders, overriding the agent's decision",
             founding::override_founders,
         )
         .takes::<api::founding::OverrideRequest>()
         .answers::<api::founding::OverrideAnswer>(),
         post(
             "/v1/bootstrap/reset",
-            "an operator has the agent start over as a new node, or says that a cluster is over",
+            "reset the agent so that it becomes a new node, or retire a cluster",
             founding::reset,
         )
         .takes::<api::founding::ResetRequest>()
         .answers::<api::founding::ResetResponse>(),
-        post("/v1/bootstrap/resolve", "an operator says which of two clusters is meant", founding::resolve)
+        post("/v1/bootstrap/resolve", "resolve a split brain by choosing which cluster to keep", founding::resolve)
             .takes::<api::founding::ResolveRequest>()
             .answers::<api::founding::Bootstrap>(),
-        post("/v1/bootstrap/vouch", "an operator says that an agent is gone for good", founding::vouch)
+        post("/v1/bootstrap/vouch", "declare that an agent is permanently gone", founding::vouch)
             .takes::<api::founding::VouchRequest>()
             .answers::<api::founding::Bootstrap>(),
     ]
@@ -106,35 +110,35 @@ fn voters() -> Vec<Route> {
     vec![
         get(
             "/v1/voters",
-            "the members of the servers' own group, where --server is set, and who waits to be one",
+            "the members of the server cluster and the servers waiting to join it; requires --server",
             voters::get,
         )
         .answers::<api::voters::VotersResponse>()
         .polls(),
         post(
             "/v1/voters/add",
-            "an operator has a blank server admitted; the plan first, and each step with its ticket",
+            "add a server that has no data; returns a plan first, and each step requires its ticket",
             voters::add,
         )
         .takes::<api::voters::WishRequest>()
         .answers::<api::voters::WishAnswer>(),
         post(
             "/v1/voters/remove",
-            "an operator has a member taken off the list, in the same way",
+            "remove a member from the server cluster; uses a plan and tickets, like /v1/voters/add",
             voters::remove,
         )
         .takes::<api::voters::WishRequest>()
         .answers::<api::voters::WishAnswer>(),
         post(
             "/v1/voters/replace",
-            "an operator gives a voter's place to another, in the same way",
+            "replace a voter with another server; uses a plan and tickets, like /v1/voters/add",
             voters::replace,
         )
         .takes::<api::voters::WishRequest>()
         .answers::<api::voters::WishAnswer>(),
         post(
             "/v1/voters/recover",
-            "a majority is lost: the server of this agent is the only voter from now on",
+            "recover from quorum loss by making the local server the only voter",
             voters::recover,
         )
         .takes::<api::voters::RecoverRequest>()
@@ -149,33 +153,37 @@ fn routes() -> Vec<Route> {
     routes.extend(vec![
         put(
             "/v1/server",
-            "the server reports who it is and whether it holds data; every 10 s, as its heartbeat",
+            "the server reports its id and whether it has data; sent every 10 s as a heartbeat",
             local_server::put,
         )
         .asks(&["launcher"])
         .takes::<api::founding::ServerRequest>()
         .answers::<api::founding::Bootstrap>(),
-        get("/v1/discovery", "the last answer of each provider", discovery::get)
+        get("/v1/discovery", "the latest result from each discovery provider", discovery::get)
             .answers::<api::Discovery>()
             .polls(),
-        get("/v1/notices", "the latest events in words, as the log and --on have them, with what to do", notices::get)
+        get(
+            "/v1/notices",
+            "recent events as they are logged and passed to --on hooks, with suggested actions",
+            notices::get,
+        )
             .answers::<api::notices::Notices>()
             .polls(),
         get("/v1/events", "changes as Server-Sent Events", events::get).writes("text/event-stream"),
         get("/v1/info", "version, configuration, limits, encryption and counters", about::info)
             .answers::<api::Info>()
             .polls(),
-        get("/v1/config", "each setting with its source, and what waits for a restart", configuration::get)
+        get("/v1/config", "each setting with its source, and the changes that require a restart", configuration::get)
             .answers::<api::configuration::Configuration>(),
         post(
             "/v1/config/reload",
-            "the file of --config, the token, the keys and the secrets of providers are read again, as on SIGHUP",
+            "reload the --config file, the API token, the gossip keys and provider secrets, as on SIGHUP",
             configuration::reload,
         )
         .answers::<api::configuration::Changed>(),
         post(
             "/v1/config/set",
-            "tags and the level of the log are others, until the process ends",
+            "change tags and the log level until the agent restarts",
             configuration::set,
         )
         .takes::<api::configuration::SetRequest>()
@@ -183,31 +191,40 @@ fn routes() -> Vec<Route> {
         post("/v1/join", "contact these addresses now, and keep them as seeds", act::join)
             .takes::<api::JoinRequest>()
             .answers::<api::JoinAnswer>(),
-        post("/v1/leave", "say goodbye and stop", act::leave).answers::<api::LeaveAnswer>(),
-        get("/v1/keys", "the keys of every member, by their ids", keys::list)
+        post(
+            "/v1/leave",
+            "leave the gossip cluster gracefully and stop the agent",
+            act::leave,
+        )
+        .answers::<api::LeaveAnswer>(),
+        get("/v1/keys", "the ids of every member's gossip keys", keys::list)
             .answers::<api::keys::KeysAnswer>(),
         post(
             "/v1/keys/install",
-            "every member gets one more key, which it understands and does not send with yet",
+            "install a gossip key on every member; it is accepted but not yet used for sending",
             keys::install,
         )
         .takes::<api::keys::InstallRequest>()
         .answers::<api::keys::KeysAnswer>(),
-        post("/v1/keys/use", "every member sends with this key, which all must have", keys::use_key)
+        post(
+            "/v1/keys/use",
+            "make every member send with this gossip key; all members must already have it",
+            keys::use_key,
+        )
             .takes::<api::keys::KeyIdRequest>()
             .answers::<api::keys::KeysAnswer>(),
-        post("/v1/keys/remove", "every member forgets this key", keys::remove)
+        post("/v1/keys/remove", "remove this gossip key from every member", keys::remove)
             .takes::<api::keys::KeyIdRequest>()
             .answers::<api::keys::KeysAnswer>(),
-        get("/livez", "the process runs", about::livez),
+        get("/livez", "succeeds if the process is running", about::livez),
         get(
             "/readyz",
-            "the API answers and the agent is not leaving; never: there is a quorum",
+            "succeeds if the API is responding and the agent is not leaving; does not check quorum",
             about::readyz,
         ),
-        get("/metrics", "metrics for Prometheus, and as OpenMetrics for those who accept that", metrics::get),
+        get("/metrics", "metrics in Prometheus format, or OpenMetrics if the client accepts it", metrics::get),
         get("/openapi.json", "this API as an OpenAPI document", openapi).answers::<serde_json::Value>(),
-        get("/ui", "a page to look at", ui::get).writes("text/html"),
+        get("/ui", "a live status page for the browser", ui::get).writes("text/html"),
     ]);
     routes
 }
@@ -236,13 +253,13 @@ pub(super) fn router(api: Api) -> Router {
 
 fn unknown_path(path: &str, paths: &[&str]) -> Problem {
     let remedy = nearest(path, paths.iter().copied())
-        .map_or_else(|| format!("there are {}", paths.join(", ")), |near| format!("did you mean {near}?"));
+        .map_or_else(|| format!("valid paths are {}", paths.join(", ")), |near| format!("did you mean {near}?"));
     Problem::new(StatusCode::NOT_FOUND, format!("there is nothing at {path}: {remedy}"))
 }
 
 async fn wrong_method(method: Method, uri: Uri) -> Problem {
     let path = uri.path();
-    let detail = format!("{path} does not take {method}: the `Allow` header says what it takes");
+    let detail = format!("{path} does not support {method}: the `Allow` header lists the supported methods");
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, detail)
 }
 
@@ -277,7 +294,7 @@ mod tests {
         let paths = ["/v1/keys", "/v1/keys/install"];
         for (path, detail) in [
             ("/v1/keyz", "there is nothing at /v1/keyz: did you mean /v1/keys?"),
-            ("/x", "there is nothing at /x: there are /v1/keys, /v1/keys/install"),
+            ("/x", "there is nothing at /x: valid paths are /v1/keys, /v1/keys/install"),
         ] {
             assert_eq!(unknown_path(path, &paths), Problem::new(StatusCode::NOT_FOUND, detail));
         }

@@ -32,7 +32,7 @@ fn rtt(snapshot: &Snapshot, from: Option<&str>, to: Option<&str>) -> Result<Rtt,
     let from = match from {
         Some(from) => find(snapshot, "from", from)?,
         None => snapshot.myself().ok_or_else(|| {
-            Problem::new(StatusCode::SERVICE_UNAVAILABLE, "this agent does not see itself yet: ask again")
+            Problem::new(StatusCode::SERVICE_UNAVAILABLE, "this agent is not in its own member list yet: retry")
         })?,
     };
     let to = find(snapshot, "to", to)?;
@@ -81,7 +81,7 @@ fn find<'a>(snapshot: &'a Snapshot, key: &str, text: &str) -> Result<&'a Member,
                 || "/v1/members lists names and ids".to_owned(),
                 |near| format!("did you mean `{near}`?"),
             );
-            let detail = format!("`{key}={text}` is no member's name or id: {remedy}");
+            let detail = format!("`{key}={text}` does not match any member's name or id: {remedy}");
             Err(Problem::new(StatusCode::NOT_FOUND, detail))
         }
     }
@@ -130,9 +130,9 @@ mod tests {
         let conflict = format!("`to=node-2` is the name of 2 members: send one of their ids, {two}, {three}");
         let refused = |from, to| rtt(&snapshot, from, to).unwrap_err();
         assert_eq!(refused(None, Some("node-2")), Problem::new(StatusCode::CONFLICT, conflict));
-        let unknown = "`from=node1` is no member's name or id: did you mean `node-1`?";
+        let unknown = "`from=node1` does not match any member's name or id: did you mean `node-1`?";
         assert_eq!(refused(Some("node1"), Some("x")), Problem::new(StatusCode::NOT_FOUND, unknown));
-        let unknown = "`to=x` is no member's name or id: /v1/members lists names and ids";
+        let unknown = "`to=x` does not match any member's name or id: /v1/members lists names and ids";
         assert_eq!(refused(None, Some("x")), Problem::new(StatusCode::NOT_FOUND, unknown));
         let same = format!("`from` and `to` are both {}: name two members", sample::id(1));
         assert_eq!(refused(None, Some("node-1")), Problem::bad_request(same));

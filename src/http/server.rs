@@ -54,7 +54,7 @@ pub(super) async fn accept(
             () = stopping.wait() => break,
             Some(ended) = connections.join_next() => {
                 if let Err(error) = ended {
-                    tracing::error!(%error, "the task of a connection failed, which is a defect of the agent: please report it");
+                    tracing::error!(%error, "an API connection task failed: please report this bug");
                 }
                 continue;
             }
@@ -84,7 +84,7 @@ pub(super) async fn accept(
     drop(listener);
     let drained = async { while connections.join_next().await.is_some() {} };
     if timeout(DRAIN_MAX, drained).await.is_err() {
-        tracing::debug!("connections were cut at the end");
+        tracing::debug!("closed API connections that were still open at shutdown");
     }
 }
 

@@ -87,7 +87,7 @@ impl Api {
             Problem::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!(
-                    "{} requests wait for a change already: ask again later, or without `index`",
+                    "{} requests are already waiting for a change: retry later, or omit `index`",
                     self.shared.capacity.long_polls
                 ),
             )
@@ -167,7 +167,7 @@ mod tests {
         let places = api.shared.capacity.long_polls;
         let taken = api.shared.polls.try_acquire_many(u32::try_from(places).unwrap());
         let refused = api.snapshot(&query("index=7&wait=10m"), index).await.unwrap_err();
-        let detail = "512 requests wait for a change already: ask again later, or without `index`";
+        let detail = "512 requests are already waiting for a change: retry later, or omit `index`";
         assert_eq!(refused, Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail));
         drop(taken);
     }

@@ -21,8 +21,8 @@ pub(super) fn refusal(request: &Request, reach: Reach, token: Option<&Token>) ->
     if !needs_token(request, reach) || has_token(request, token, reach) {
         return None;
     }
-    let detail = "this needs the token of the agent's --http-token-file: send `Authorization: Bearer TOKEN`, or give \
-                  the command --http-token-file FILE";
+    let detail = "this request needs the token in the agent's --http-token-file: send `Authorization: Bearer TOKEN`, \
+                  or run the command with --http-token-file FILE";
     let mut refused = Problem::new(StatusCode::UNAUTHORIZED, detail).into_response();
     let how = HeaderValue::from_static("Bearer realm=\"chronik-agent\"");
     refused.headers_mut().insert(WWW_AUTHENTICATE, how);

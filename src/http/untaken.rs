@@ -23,7 +23,8 @@ pub(super) fn count(response: Response, untaken: &Arc<Budget>) -> Response {
     };
     let amount = usize::try_from(length).unwrap_or(usize::MAX);
     let Ok(held) = untaken.take(IpAddr::V4(Ipv4Addr::LOCALHOST), amount) else {
-        let detail = "clients have not taken many long answers yet: ask again, or for fewer members (`?status=`, `?tag=`)";
+        let detail = "too many large responses are waiting to be read by clients; retry, or request fewer members \
+                 with `?status=` or `?tag=`";
         return Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail).into_response();
     };
     let (mut parts, body) = response.into_parts();

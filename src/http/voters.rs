@@ -33,7 +33,7 @@ use crate::{
 };
 
 const RECOVER_SHAPE: &str =
-    r#"send {"keep":"…","i_will_lose_data":true} at the agent of the server that is kept"#;
+    r#"send {"keep":"…","i_will_lose_data":true} to the agent of the server to keep"#;
 const SHAPE: &str = r#"send {"node":"…"} with an agent's or a member's id or name"#;
 /// The timeout for a response from the leader's agent. It covers 4 s to poll its server, 3 s to check the members and 5
 /// s to apply a change.
@@ -93,13 +93,13 @@ fn recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -> Resu
     let can_recover =
         api.shared.driver.as_deref().is_some_and(|driver| driver.kind().facts().recovery.is_some());
     let seen = snapshot.server.as_deref().filter(|_| can_recover).ok_or_else(|| {
-        "this agent knows no way to bring its server up alone: use the server's own tool".to_owned()
+        "this agent cannot recover its server as a single-node cluster: use the server's own tool".to_owned()
     })?;
-    let me = snapshot.myself().ok_or("this agent is not ready: ask again")?;
+    let me = snapshot.myself().ok_or("this agent is not ready: retry")?;
     if former_id::resolve_text(&snapshot.membership, &request.keep) != me.id.to_string()
         && request.keep != me.name.as_str()
     {
-        return Err(format!("this is the agent of {}: say it at that of {}", me.name, request.keep));
+        return Err(format!("this is the agent of {}: run the command on the agent of {}", me.name, request.keep));
     }
     let cluster = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.established);
     let cluster = cluster.ok_or("no cluster is established here: see `chronik-agent bootstrap`")?;
@@ -109,7 +109,8 @@ fn recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -> Resu
     if let Some(leader) = &seen.leader {
         let leader = leader.name.as_ref().map_or(leader.member.as_str(), NodeName::as_str);
         return Err(format!(
-            "{leader} leads, so that no majority is lost: give a dead voter's place to another with `chronik-agent voters replace`"
+            "{leader} is the leader, so quorum is not lost: replace a failed voter with \
+             `chronik-agent voters replace`"
         ));
     }
     let runs = |voter: &&Voter| {
@@ -120,15 +121,15 @@ fn recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -> Resu
     };
     if let Some(other) = cluster.voters.iter().find(runs) {
         return Err(format!(
-            "the agent of {other} lives and does not say that its server is silent: stop that server first, since it would go on with the \
-             members of before"
+            "the agent of {other} is alive and does not report its server as down: stop that server first, or it \
+             would keep running with the old membership"
         ));
     }
     if request.i_will_lose_data {
         return Ok(cluster.id);
     }
     Err(format!(
-        "whatever the server of {} has not heard of is lost: say so with \"i_will_lose_data\":true",
+        "writes not replicated to the server of {} will be lost: confirm with \"i_will_lose_data\":true",
         me.name
     ))
 }
@@ -148,7 +149,7 @@ async fn wish(api: &Api, verb: Verb, request: WishRequest) -> Result<Response, P
     let asked = api.handle.wish(leader, (verb, node), request.ticket);
     let silent = |_| {
         let detail = format!(
-            "{name}, beside the leader, gave no answer within {} s: ask again",
+            "the leader's agent, {name}, did not respond within {} s: retry",
             ANSWERED_WITHIN.as_secs()
         );
         Problem::new(StatusCode::GATEWAY_TIMEOUT, detail)
@@ -167,7 +168,7 @@ async fn wish(api: &Api, verb: Verb, request: WishRequest) -> Result<Response, P
 
 fn seen(snapshot: &Snapshot) -> Result<&Seen, Problem> {
     snapshot.server.as_deref().ok_or_else(|| {
-        Problem::conflict(&"this agent asks no server: start it with --server, or ask one that has it")
+        Problem::conflict(&"this agent has no server driver: start it with --server, or use an agent that has one")
     })
 }
 
@@ -183,7 +184,7 @@ fn leader(api: &Api, snapshot: &Snapshot) -> Result<(NodeId, String), Problem> {
     leader.ok_or_else(|| {
         let server = &seen.server;
         let detail = unknown_state(api, seen).unwrap_or_else(|| format!(
-            "{server} names no leader that has an agent: start a majority of the voters, each with its agent"
+            "{server} reports no leader that has an agent: start a majority of the voters, each with its agent"
         ));
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
     })
