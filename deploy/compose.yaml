@@ -1,11 +1,11 @@
-# Three etcd servers, each with an agent beside it: `docker compose up --detach` bootstraps a cluster of them.
+# Three etcd servers, each with an agent sidecar. `docker compose up --detach` bootstraps the cluster.
 #
 #   docker compose exec etcd-1 etcdctl member list
 #   docker compose exec agent-1 /chronik-agent voters
 #
-# `deploy/image` makes the agent's image; `docker load -i` or `podman load -i` takes it in. Agent and server share nothing but the agent's API,
-# a socket in a volume, so that either can be restarted without the other. All that they announce are names, since `down` and `up` give
-# each container another address. For another server change the image, the command and `--server`: docs/servers has them.
+# `deploy/image` builds the agent's image; import it with `docker load -i` or `podman load -i`. Agent and server share only the agent's API,
+# a socket in a volume, so either can be restarted independently. They advertise host names, because `down` and `up` give each container
+# a new IP address. For another kind of server, change the image, the command and `--server`; see docs/servers.
 name: chronik
 
 x-agent: &agent
@@ -22,7 +22,7 @@ x-agent: &agent
 
 x-etcd: &etcd
   image: localhost/etcd-beside-agent:${ETCD_VERSION:-v3.5.17}
-  # The program that starts the server once the agents have agreed, from the same image as the agent.
+  # Copies the binary from the agent's image, so that `chronik-agent exec` can start the server once the agents have agreed.
   build:
     context: .
     dockerfile_inline: |

@@ -150,7 +150,7 @@ fn node_name(draft: &Draft, host: &Host) -> Result<NodeName, ConfigError> {
 fn state_dir(draft: &Draft, host: &Host) -> Result<PathBuf, ConfigError> {
     draft.state_dir.clone().or_else(|| host.state_dir()).ok_or_else(|| {
         ConfigError::Together(
-            "no place for the agent's records: neither HOME nor XDG_STATE_HOME is set; give --state-dir DIR"
+            "no default state directory: neither HOME nor XDG_STATE_HOME is set; give --state-dir DIR"
                 .to_owned(),
         )
     })
@@ -204,7 +204,7 @@ mod tests {
             "--join-only \"maybe\" is neither true nor false"
         );
         let expected =
-            "--cluster-id \"x\" is no cluster id: write a UUID as `chronik-agent bootstrap` prints it";
+            "--cluster-id \"x\" is not a valid cluster id: write a UUID as `chronik-agent bootstrap` prints it";
         assert_eq!(resolve([("cluster-id", "x")]).unwrap_err(), expected);
     }
 
@@ -252,7 +252,7 @@ mod tests {
     fn a_draft_is_held_to_the_rules_of_the_command_line() {
         let exposed = vec![HttpAddr::Tcp("10.0.0.1:1".parse().unwrap())];
         let error = Config::new(Draft { http: exposed, ..Draft::default() }, &host()).unwrap_err();
-        assert!(error.to_string().starts_with("--http 10.0.0.1:1 is no loopback address"), "{error}");
+        assert!(error.to_string().starts_with("--http 10.0.0.1:1 is not a loopback address"), "{error}");
         let join = vec!["10.0.0.1:0".parse().unwrap()];
         let error = Config::new(Draft { join, ..Draft::default() }, &host()).unwrap_err();
         let expected =
@@ -307,7 +307,7 @@ mod tests {
         let error = resolve([("server", "ectd")]).unwrap_err();
         assert_eq!(error, "--server \"ectd\" is no kind of server: did you mean `etcd`?");
         let error = resolve([("server", "etcd"), ("role", "observer")]).unwrap_err();
-        assert!(error.starts_with("--server etcd=http://127.0.0.1:2379 is the server beside"), "{error}");
+        assert!(error.starts_with("--server etcd=http://127.0.0.1:2379 sets a local server"), "{error}");
         let error = resolve([("server", "etcd=https://127.0.0.1:1")]).unwrap_err();
         let needs =
             if cfg!(feature = "tls") { "needs --server-ca-file FILE" } else { "needs TLS, which this build" };
@@ -340,25 +340,25 @@ mod tests {
             (
                 "cluster",
                 "two words",
-                r#"--cluster "two words" is no cluster name: write 1 to 32 of the characters a-z A-Z 0-9 - _ ."#,
+                r#"--cluster "two words" is not a valid cluster name: write 1 to 32 of the characters a-z A-Z 0-9 - _ ."#,
             ),
             ("role", "sever", r#"--role "sever" is not one of server, observer: did you mean `server`?"#),
             ("profile", "moon", r#"--profile "moon" is not one of local, lan, wan"#),
             (
                 "bootstrap-expect",
                 "0",
-                "--bootstrap-expect \"0\" is no number of servers: write 1 to 64, usually 3 or 5, or leave the flag \
-                 out never to bootstrap a cluster",
+                "--bootstrap-expect \"0\" is not a valid number of servers: write 1 to 64, usually 3 or 5, or leave \
+                 the flag out to disable bootstrapping",
             ),
             (
                 "join",
                 "db1",
-                "--join \"db1\" is no address; write 10.0.0.1 or 10.0.0.1:7946; for a name use --retry-join",
+                "--join \"db1\" is not an IP address; write 10.0.0.1 or 10.0.0.1:7946; for a name use --retry-join",
             ),
             (
                 "http-allow-host",
                 "http://x:1",
-                "--http-allow-host \"http://x:1\" is no host name; write it without scheme and port, such as \
+                "--http-allow-host \"http://x:1\" is not a valid host name; write it without scheme and port, such as \
                  node-1.example.com",
             ),
         ] {
@@ -371,7 +371,7 @@ mod tests {
         for (flags, expected) in [
             (
                 vec![("bootstrap-expect", "1"), ("join", "10.0.0.1")],
-                "--bootstrap-expect 1 bootstraps a cluster of one at once, but",
+                "--bootstrap-expect 1 bootstraps a single-node cluster immediately, but",
             ),
             (
                 vec![("require-encryption", "true")],
@@ -384,7 +384,7 @@ mod tests {
             ),
             (
                 vec![("founders", ID), ("bootstrap-expect", "3")],
-                "--founders names 1 servers, but --bootstrap-expect says 3",
+                "--founders names 1 servers, but --bootstrap-expect is 3",
             ),
             (
                 vec![("founders", ID), ("founders", ID)],
@@ -392,15 +392,15 @@ mod tests {
             ),
             (
                 vec![("founders", ID), ("join-only", "true")],
-                "--founders names who bootstraps the cluster, but --join-only bootstraps none: leave out --join-only",
+                "--founders bootstraps a new cluster, but --join-only disables bootstrapping: leave out --join-only",
             ),
             (
                 vec![("founders", ID), ("cluster-id", ID)],
-                "--founders names who bootstraps the cluster, but --cluster-id 0191b3a0-0000-7000-8000-000000000001 joins",
+                "--founders bootstraps a new cluster, but --cluster-id 0191b3a0-0000-7000-8000-000000000001 joins",
             ),
             (
                 vec![("http", "127.0.0.1:7946")],
-                "--http 127.0.0.1:7946 and --bind 0.0.0.0:7946 want the same port",
+                "--http 127.0.0.1:7946 and --bind 0.0.0.0:7946 use the same port",
             ),
             (vec![("tag", "zone=a"), ("tag", "zone=b")], "--tag zone=b: `zone` is given twice"),
             (

@@ -1,11 +1,11 @@
-# Three etcd servers, each with an agent beside it in its pod: docs/how-to/kubernetes.md says how to start and to grow them.
+# Three etcd servers, each with an agent sidecar in its pod. docs/how-to/kubernetes.md explains how to deploy and scale them.
 apiVersion: v1
 kind: Service
 metadata:
   name: etcd
 spec:
   clusterIP: None
-  # They have to find each other before any of them is ready.
+  # The pods must discover each other before any of them is ready.
   publishNotReadyAddresses: true
   selector: {app: etcd}
   ports:
@@ -29,7 +29,7 @@ metadata:
 spec:
   serviceName: etcd
   replicas: 3
-  # None waits for the one before it: none is ready until a majority runs.
+  # Start all pods in parallel, because none is ready until a majority is running.
   podManagementPolicy: Parallel
   selector: {matchLabels: {app: etcd}}
   template:
@@ -38,7 +38,7 @@ spec:
     spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532}
       initContainers:
-        # Beside the server for as long as that lives, since it is restarted always.
+        # A native sidecar, which its restart policy keeps running for as long as the server.
         - name: agent
           image: localhost/chronik-agent:0.2.0
           restartPolicy: Always
@@ -48,7 +48,7 @@ spec:
             - {name: CHRONIK_AGENT_RETRY_JOIN, value: provider=dns name=_gossip._udp.etcd search=yes}
             - {name: CHRONIK_AGENT_BOOTSTRAP_EXPECT, value: "3"}
             - {name: CHRONIK_AGENT_SERVER, value: etcd}
-            # Names, since a pod has another address after each start.
+            # Use host names, because a pod gets a new IP address each time it starts.
             - {name: CHRONIK_AGENT_ENDPOINT, value: "peer=$(CHRONIK_AGENT_NODE_NAME).etcd:2380,client=$(CHRONIK_AGENT_NODE_NAME).etcd:2379"}
             - {name: CHRONIK_AGENT_ENCRYPT_KEY_FILE, value: /etc/chronik-agent/key}
           livenessProbe:
@@ -69,7 +69,7 @@ spec:
             - --advertise-client-urls=http://{{ node.name }}.etcd:2379
           ports:
             - {name: client, containerPort: 2379}
-          # A roll-out goes on to the next once this one votes.
+          # A rolling update moves on to the next pod once this server is a voter.
           readinessProbe:
             exec: {command: [/usr/local/bin/chronik-agent, health, --for, vote]}
           volumeMounts:

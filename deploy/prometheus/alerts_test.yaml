@@ -1,4 +1,4 @@
-# When each alert fires, and that it does not fire earlier.
+# Checks that each alert fires at the expected time, and not earlier.
 rule_files: [alerts.yaml]
 evaluation_interval: 15s
 tests:
@@ -16,7 +16,7 @@ tests:
         values: "1x80"
       - series: 'chronik_agent_voters_alive{instance="a"}'
         values: "3 2x80"
-      # Before the cluster exists those that are expected are not missing.
+      # Before bootstrap, expected voters do not count as missing.
       - series: 'chronik_agent_voters{instance="b"}'
         values: "3x80"
       - series: 'chronik_agent_established{instance="b"}'
@@ -25,7 +25,7 @@ tests:
         values: "2x80"
       - series: 'chronik_agent_server_up{instance="a"}'
         values: "1 0x80"
-      # The server of a is down; only that of b is unknown.
+      # The server of instance a is down; only that of instance b has an unknown state.
       - series: 'chronik_agent_server_troubles{instance="a"}'
         values: "1x80"
       - series: 'chronik_agent_server_troubles{instance="b"}'

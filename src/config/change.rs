@@ -23,7 +23,7 @@ impl fmt::Display for Change {
         let (was, now) = (shown(was), shown(now));
         match (waits, was == now) {
             (true, _) => write!(f, "--{flag} stays {was} until a restart, and is {now} then"),
-            (false, true) => write!(f, "--{flag} is {now}, with another secret"),
+            (false, true) => write!(f, "--{flag} is {now}, with a changed secret"),
             (false, false) => write!(f, "--{flag} is {now}, and was {was}"),
         }
     }

@@ -34,8 +34,8 @@ impl Choice for LogFormat {
 
     fn meaning(self) -> &'static str {
         match self {
-            Self::Text => "For people",
-            Self::Json => "One object a line",
+            Self::Text => "Human-readable text",
+            Self::Json => "One JSON object per line",
         }
     }
 }
@@ -53,9 +53,9 @@ impl Choice for Profile {
 
     fn meaning(self) -> &'static str {
         match self {
-            Self::Local => "One host: loopback or containers side by side",
+            Self::Local => "One host: loopback or local containers",
             Self::Lan => "One data centre",
-            Self::Wan => "Several",
+            Self::Wan => "Several data centres",
         }
     }
 }

@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn a_misspelt_variable_is_named_with_the_one_that_is_meant() {
         let wrong = ["REQUIRE_ENCRYPION", "ENCRYPT_KEYFILE", "CONFG"].map(|rest| format!("{PREFIX}{rest}"));
-        let expected = "the environment sets nothing by CHRONIK_AGENT_REQUIRE_ENCRYPION (did you mean \
+        let expected = "unknown environment variables CHRONIK_AGENT_REQUIRE_ENCRYPION (did you mean \
                         `CHRONIK_AGENT_REQUIRE_ENCRYPTION`?), CHRONIK_AGENT_ENCRYPT_KEYFILE (did you mean \
                         `CHRONIK_AGENT_ENCRYPT_KEY_FILE`?), CHRONIK_AGENT_CONFG (did you mean \
                         `CHRONIK_AGENT_CONFIG`?): correct or unset them";

@@ -24,7 +24,7 @@ pub enum ConfigError {
         remedy: String,
     },
     /// Environment variables look like typos of safety-critical settings. Holds each name with its likely correction.
-    #[error("the environment sets nothing by {0}: correct or unset them")]
+    #[error("unknown environment variables {0}: correct or unset them")]
     UnknownVariables(String),
     /// A flag has an invalid value.
     #[error("--{flag} {value:?}{origin} {problem}")]

@@ -97,7 +97,7 @@ fn unknown(path: &Path, key: &str, value: &DeValue<'_>) -> ConfigError {
     let key = abridged(key, KEY_SHOWN).into_owned();
     let names = FLAGS.iter().map(|flag| flag.name);
     let remedy = match (key.as_str(), value) {
-        ("config" | "check", _) => "it is a flag of the command line only".to_owned(),
+        ("config" | "check", _) => "it is a command-line flag only".to_owned(),
         (_, DeValue::Table(_)) => nearest(&key, ["tag", "endpoint"])
             .map_or_else(|| TABLES.to_owned(), |known| format!("did you mean `{known}`?")),
         _ => nearest(&key, names.clone()).map_or_else(
@@ -129,9 +129,9 @@ impl Parser<'_> {
         };
         let values = values.ok_or_else(|| match flag.takes {
             Takes::Switch => format!("`{key}` must be true or false"),
-            Takes::One(_) => format!("`{key}` must be one text or number"),
-            Takes::Many(..) => format!("`{key}` must be a text or a list of texts"),
-            Takes::Pairs(..) => format!("`{key}` must be a list of `KEY=VALUE` texts or a table"),
+            Takes::One(_) => format!("`{key}` must be a single string or number"),
+            Takes::Many(..) => format!("`{key}` must be a string or a list of strings"),
+            Takes::Pairs(..) => format!("`{key}` must be a list of `KEY=VALUE` strings or a table"),
         })?;
         if !matches!(flag.takes, Takes::Many(_, Split::Comma) | Takes::Pairs(_, Split::Comma)) {
             return Ok(values);
@@ -318,7 +318,7 @@ mod tests {
         );
         assert_eq!(
             parsed("check = true"),
-            Err("agent.toml: unknown key `check`: it is a flag of the command line only".to_owned())
+            Err("agent.toml: unknown key `check`: it is a command-line flag only".to_owned())
         );
     }
 
@@ -326,11 +326,11 @@ mod tests {
     fn a_wrong_shape_says_what_is_expected() {
         assert_eq!(
             parsed("cluster = ['a', 'b']"),
-            Err("--config agent.toml: `cluster` must be one text or number".to_owned())
+            Err("--config agent.toml: `cluster` must be a single string or number".to_owned())
         );
         assert_eq!(
             parsed("http = [true]"),
-            Err("--config agent.toml: `http` must be a text or a list of texts".to_owned())
+            Err("--config agent.toml: `http` must be a string or a list of strings".to_owned())
         );
         let broken = parsed("cluster = ").unwrap_err();
         assert!(broken.starts_with("--config agent.toml: TOML parse error at line 1, column 11"), "{broken}");

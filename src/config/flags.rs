@@ -31,8 +31,8 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "retry-join",
         takes: Takes::Many("SPEC", InVariable(';')),
-        help: "Where to find other agents, asked for ever: `provider=NAME key=value…` or a list of addresses. \
-               Repeatable; several in the environment variable are separated by `;`",
+        help: "Where to discover other agents, polled indefinitely: `provider=NAME key=value…` or a list of \
+               addresses. Repeatable; separate values in the environment variable with `;`",
         default: None,
         set: set_retry_join,
         show: |draft| texts(&draft.retry_join),
@@ -48,17 +48,17 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "bootstrap-expect",
         takes: Takes::One("N"),
-        help: "How many servers bootstrap the cluster. An agent with --join-only or --cluster-id bootstraps none \
-               whatever this says, so that one configuration can serve all",
-        default: Some("unset, never bootstrap one"),
+        help: "Number of servers that bootstrap the cluster. An agent with --join-only or --cluster-id never \
+               bootstraps, even if this is set, so all agents can share one configuration",
+        default: Some("unset, never bootstrap"),
         set: |draft, given| given.some(&mut draft.bootstrap_expect, value::count),
         show: |draft| texts(draft.bootstrap_expect),
     },
     Flag {
         name: "founders",
         takes: Takes::Many("ID", Comma),
-        help: "Exactly these nodes bootstrap the cluster, instead of any --bootstrap-expect of them; the ids are those \
-               that `members` lists",
+        help: "Bootstrap the cluster with exactly these nodes, instead of any --bootstrap-expect servers. Use the \
+               node ids that `members` lists",
         default: None,
         set: set_founders,
         show: |draft| texts(draft.founders.iter().flat_map(|founders| founders.ids())),
@@ -66,7 +66,7 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "cluster-id",
         takes: Takes::One("ID"),
-        help: "Join the cluster with this id, and bootstrap none",
+        help: "Join only the cluster with this id; never bootstrap",
         default: Some("any, or bootstrap one"),
         set: |draft, given| given.some(&mut draft.cluster_id, value::rule),
         show: |draft| texts(draft.cluster_id),
@@ -74,7 +74,7 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "join-only",
         takes: Takes::Switch,
-        help: "Join a cluster that others bootstrap, and bootstrap none",
+        help: "Only join a cluster that other agents bootstrap; never bootstrap",
         default: None,
         set: |draft, given| given.one(&mut draft.join_only, value::truth),
         show: |draft| texts(draft.join_only.then_some(true)),
@@ -82,8 +82,8 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "seed-gate",
         takes: Takes::One("GATE"),
-        help: "What an address means that a provider lists and nobody answers from: `patient` bootstraps without it \
-               after a while, `strict` never does",
+        help: "What to do if a discovered seed address does not respond: `patient` bootstraps without it after a \
+               timeout, `strict` waits indefinitely",
         default: None,
         set: |draft, given| given.one(&mut draft.seed_gate, value::seed_gate),
         show: |draft| match draft.seed_gate {
@@ -94,7 +94,7 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "role",
         takes: Takes::One("ROLE"),
-        help: "`server`, or `observer`: gossips and answers queries, but is no voter",
+        help: "`server`, or `observer`: gossips and answers queries, but never votes",
         default: None,
         set: |draft, given| given.one(&mut draft.role, value::choice),
         show: |draft| texts([draft.role.word()]),
@@ -102,7 +102,7 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "cluster",
         takes: Takes::One("NAME"),
-        help: "Agents of different clusters never merge",
+        help: "Cluster name. Agents with different cluster names never merge",
         default: None,
         set: |draft, given| given.one(&mut draft.cluster, value::rule),
         show: |draft| texts([&draft.cluster]),
@@ -110,7 +110,7 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "node-name",
         takes: Takes::One("NAME"),
-        help: "A name for people, better unique",
+        help: "Human-readable name of this node; should be unique",
         default: Some("the host's name"),
         set: |draft, given| given.some(&mut draft.node_name, value::rule),
         show: |draft| texts(&draft.node_name),
@@ -118,8 +118,8 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "endpoint",
         takes: Takes::Pairs("NAME=[HOST]:PORT", Comma),
-        help: "An address of the co-located server to publish, such as `raft=:5001`; the host defaults to the \
-               advertised one. Repeatable",
+        help: "An address of the local server to publish, such as `raft=:5001`; the host defaults to the advertised \
+               address. Repeatable",
         default: None,
         set: |draft, given| given.many(&mut draft.endpoints, value::endpoint),
         show: |draft| texts(&draft.endpoints),
@@ -127,16 +127,17 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "server",
         takes: Takes::One("KIND[=URL]|hooks=DIR"),
-        help: "The kind of the co-located server, and where it is asked: `chronik`, `etcd`, `nats`, `redis`, `zookeeper`, or `hooks`, programs in a directory. The agent then publishes its endpoints, and \
-               reports itself what the server says of its members",
-        default: Some("none: the server reports itself"),
+        help: "Kind and URL of the local server: `chronik`, `etcd`, `nats`, `rabbitmq`, `redis`, `zookeeper`, or \
+               `hooks` (programs in a directory). The agent then publishes the server's endpoints and polls it for \
+               its members",
+        default: Some("none: the server reports its own state"),
         set: |draft, given| given.some(&mut draft.server, str::parse),
         show: |draft| texts(&draft.server),
     },
     Flag {
         name: "server-ca-file",
         takes: Takes::One("FILE"),
-        help: "Certificates in PEM that prove the server beside this agent, where --server asks it by https",
+        help: "CA certificates (PEM) that verify the local server, if --server has an https URL",
         default: None,
         set: |draft, given| given.some(&mut draft.server_tls.ca, value::file_name),
         show: |draft| texts(draft.server_tls.ca.iter().map(|path| path.display())),
@@ -144,7 +145,7 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "server-cert-file",
         takes: Takes::One("FILE"),
-        help: "A certificate in PEM that the agent shows to that server, with those that prove it",
+        help: "Client certificate (PEM), with its chain, that the agent presents to the local server",
         default: None,
         set: |draft, given| given.some(&mut draft.server_tls.cert, value::file_name),
         show: |draft| texts(draft.server_tls.cert.iter().map(|path| path.display())),
@@ -152,7 +153,7 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "server-key-file",
         takes: Takes::One("FILE"),
-        help: "The key in PEM of --server-cert-file",
+        help: "Private key (PEM) for --server-cert-file",
         default: None,
         set: |draft, given| given.some(&mut draft.server_tls.key, value::file_name),
         show: |draft| texts(draft.server_tls.key.iter().map(|path| path.display())),
@@ -168,25 +169,25 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "voters",
         takes: Takes::One("N"),
-        help: "How many servers vote at most, an odd number, where the agents change the members (--server); the others run \
-               without a vote, or wait",
-        default: Some("all, or as many as bootstrap where servers without a vote cannot run"),
+        help: "Maximum number of voters, an odd number. Applies if the agents manage the server's membership \
+               (--server); additional servers run as non-voters, or wait",
+        default: Some("all, or the bootstrap count if non-voters are not supported"),
         set: |draft, given| given.some(&mut draft.voters, value::voters),
         show: |draft| texts(draft.voters),
     },
     Flag {
         name: "replace-failed",
         takes: Takes::One("DURATION|never"),
-        help: "How long a voter is gone before one that waits takes its place",
-        default: Some("10m; never beside Chronik"),
+        help: "How long a voter must be down before a standby server replaces it",
+        default: Some("10m; never for Chronik"),
         set: |draft, given| given.some(&mut draft.replace_failed, str::parse),
         show: |draft| texts(draft.replace_failed),
     },
     Flag {
         name: "tag",
         takes: Takes::Pairs("KEY=VALUE", InVariable(',')),
-        help: "Free metadata for the others to see. Repeatable; several in the environment variable are separated by \
-               `,`",
+        help: "Free-form metadata to publish to other agents. Repeatable; separate values in the environment variable \
+               with `,`",
         default: None,
         set: set_tags,
         show: |draft| texts(draft.tags.iter().map(|(key, value)| format!("{key}={value}"))),
@@ -194,7 +195,7 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "bind",
         takes: Takes::One("ADDR[:PORT]"),
-        help: "Where to gossip, UDP and TCP on the same port",
+        help: "Listen address for gossip, UDP and TCP on the same port",
         default: None,
         set: |draft, given| given.one(&mut draft.bind, value::bind),
         show: |draft| texts([draft.bind]),
@@ -202,9 +203,9 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "advertise",
         takes: Takes::One("ADDR[:PORT]"),
-        help: "The address given to the others; an interface (`eth0`) or network (`10.0.0.0/8`) picks this host's \
-               first address there",
-        default: Some("worked out, and logged with its reason"),
+        help: "Address advertised to other agents; an interface (`eth0`) or network (`10.0.0.0/8`) selects this \
+               host's first address on it",
+        default: Some("detected automatically, and logged"),
         set: |draft, given| given.some(&mut draft.advertise, value::advertise),
         show: |draft| texts(&draft.advertise),
     },
@@ -221,8 +222,8 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "http-allow-host",
         takes: Takes::Many("NAME", Comma),
-        help: "A further host name by which the local API may be asked, such as the one that a metrics collector uses. \
-               Repeatable",
+        help: "Additional host name that the local API accepts in requests, such as the one that a metrics collector \
+               uses. Repeatable",
         default: None,
         set: |draft, given| given.many(&mut draft.http_allow_hosts, value::web_host),
         show: |draft| texts(&draft.http_allow_hosts),
@@ -230,16 +231,16 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "http-token-file",
         takes: Takes::One("FILE"),
-        help: "A file with one line, the token that changes need over the local API, and everything where --http is no \
-               loopback address",
-        default: Some("none; everybody on this host may change things"),
+        help: "File containing the API token on one line. Write requests require the token; if --http is not a \
+               loopback address, so do reads, except /livez and /readyz",
+        default: Some("none; any local user can make changes"),
         set: |draft, given| given.some(&mut draft.http_token_file, value::file_name),
         show: |draft| texts(draft.http_token_file.iter().map(|path| path.display())),
     },
     Flag {
         name: "state-dir",
         takes: Takes::One("DIR"),
-        help: "Where identity and memory are kept over restarts",
+        help: "Directory for the agent's identity and persistent state",
         default: Some("/var/lib/chronik-agent as root, else $XDG_STATE_HOME/chronik-agent"),
         set: |draft, given| given.some(&mut draft.state_dir, value::directory),
         show: |draft| texts(draft.state_dir.iter().map(|path| path.display())),
@@ -247,8 +248,8 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "encrypt-key-file",
         takes: Takes::One("FILE"),
-        help: "Keys that gossip is encrypted with, one a line as `keygen` prints them: the first one sends, all are \
-               understood. Read again when it changes and on SIGHUP",
+        help: "File of gossip encryption keys from `keygen`, one per line: the first encrypts, all decrypt. Reloaded \
+               when it changes and on SIGHUP",
         default: Some("not encrypted"),
         set: |draft, given| given.some(&mut draft.encrypt_key_file, value::file_name),
         show: |draft| texts(draft.encrypt_key_file.iter().map(|path| path.display())),
@@ -272,7 +273,7 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "reap-failed",
         takes: Takes::One("DURATION"),
-        help: "How long a failed member stays on the list of members; the same on every node",
+        help: "How long a failed member stays in the member list; use the same value on every node",
         default: None,
         set: |draft, given| given.one(&mut draft.reap_failed, str::parse),
         show: |draft| texts([draft.reap_failed]),
@@ -280,7 +281,7 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "reap-left",
         takes: Takes::One("DURATION"),
-        help: "The same for a member that has left",
+        help: "How long a member that has left stays in the member list; use the same value on every node",
         default: None,
         set: |draft, given| given.one(&mut draft.reap_left, str::parse),
         show: |draft| texts([draft.reap_left]),
@@ -304,8 +305,9 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "on",
         takes: Takes::Many("EVENT=CMD", InVariable(';')),
-        help: "A command for the shell on each event of this kind, such as `quorum-lost=/usr/local/bin/page`; the event is one \
-               line of JSON on its standard input. Repeatable; several in the environment variable are separated by `;`",
+        help: "Shell command to run on each event of this kind, such as `quorum-lost=/usr/local/bin/page`; it \
+               receives the event as one line of JSON on standard input. Repeatable; separate values in the \
+               environment variable with `;`",
         default: None,
         set: |draft, given| given.many(&mut draft.reactions, str::parse),
         show: |draft| texts(&draft.reactions),
@@ -332,13 +334,13 @@ pub fn words(name: &str) -> Vec<&'static str> {
 
 /// Headings of the help text, each with the first flag below it.
 const HEADINGS: [(&str, &str); 8] = [
-    ("retry-join", "Finding the others"),
+    ("retry-join", "Discovery"),
     ("bootstrap-expect", "Bootstrapping a cluster"),
     ("role", "This node"),
-    ("server", "The server beside it"),
+    ("server", "The local server"),
     ("tag", "Addresses and tags"),
     ("http", "The local API"),
-    ("state-dir", "Files, keys, timing and the log"),
+    ("state-dir", "Files, keys, timing and logging"),
     ("on", "Events"),
 ];
 

@@ -103,6 +103,6 @@ mod tests {
     fn what_does_not_go_with_the_values_that_stay_is_refused() {
         let before = config(&[("http", "10.0.0.1:1"), ("http-token-file", "/t")]);
         let error = before.follow(&config(&[])).unwrap_err().to_string();
-        assert!(error.starts_with("--http 10.0.0.1:1 is no loopback address"), "{error}");
+        assert!(error.starts_with("--http 10.0.0.1:1 is not a loopback address"), "{error}");
     }
 }

@@ -92,7 +92,7 @@ impl clap::Args for Options {
             .hide_env_values(true)
             .value_parser(clap::value_parser!(OsString))
             .value_hint(ValueHint::FilePath)
-            .help("A TOML file whose keys are the names of these flags; flags and environment win over it");
+            .help("A TOML file whose keys are the names of these flags; flags and environment variables override it");
         let check = Arg::new("check")
             .long("check")
             .action(ArgAction::SetTrue)

@@ -28,7 +28,7 @@ impl FromStr for ReplaceFailed {
         }
         humantime::parse_duration(text)
             .map(|after| Self(Some(after)))
-            .map_err(|_| "is neither a duration nor `never`: write 10m, or never to replace none".to_owned())
+            .map_err(|_| "is neither a duration nor `never`: write 10m, or never to disable replacement".to_owned())
     }
 }
 
@@ -63,7 +63,7 @@ impl FromStr for ReapAfter {
 
     /// Parses a duration and checks its range. The error text is phrased to follow the value in a message.
     fn from_str(text: &str) -> Result<Self, String> {
-        let after = humantime::parse_duration(text).map_err(|_| "is no duration: write 24h, or 7days")?;
+        let after = humantime::parse_duration(text).map_err(|_| "is not a duration: write 24h or 7days")?;
         if (Self::SHORTEST..=Self::LONGEST).contains(&after) {
             Ok(Self(after))
         } else {
@@ -103,7 +103,7 @@ mod tests {
         }
         assert_eq!(ReapAfter::default().to_string(), "1day");
         for (wrong, why) in
-            [("never", "is no"), ("24", "is no"), ("9s", "is not between"), ("367days", "is not between")]
+            [("never", "is not a"), ("24", "is not a"), ("9s", "is not between"), ("367days", "is not between")]
         {
             assert!(wrong.parse::<ReapAfter>().unwrap_err().starts_with(why), "{wrong}");
         }

@@ -32,19 +32,19 @@ fn check_founders(draft: &Draft) -> Result<(), ConfigError> {
     let named = founders.ids().len();
     if let Some(expect) = draft.bootstrap_expect.filter(|expect| usize::from(expect.get()) != named) {
         return refused(format!(
-            "--founders names {named} servers, but --bootstrap-expect says {expect}: leave out --bootstrap-expect"
+            "--founders names {named} servers, but --bootstrap-expect is {expect}: leave out --bootstrap-expect"
         ));
     }
     if let Some(id) = draft.cluster_id {
         return refused(format!(
-            "--founders names who bootstraps the cluster, but --cluster-id {id} joins that one and bootstraps none: \
+            "--founders bootstraps a new cluster, but --cluster-id {id} joins an existing one and never bootstraps: \
              leave out one of them"
         ));
     }
     if draft.join_only {
         return refused(
-            "--founders names who bootstraps the cluster, but --join-only bootstraps none: leave out --join-only, \
-             since an agent that is not named only joins anyway",
+            "--founders bootstraps a new cluster, but --join-only disables bootstrapping: leave out --join-only, \
+             since an agent that is not in --founders only joins anyway",
         );
     }
     Ok(())
@@ -70,8 +70,8 @@ fn check_single_server(draft: &Draft) -> Result<(), ConfigError> {
     let has_seeds = !draft.retry_join.is_empty() || !draft.join.is_empty();
     if draft.bootstrap_expect == Some(NonZeroU16::MIN) && has_seeds && !joins {
         return refused(
-            "--bootstrap-expect 1 bootstraps a cluster of one at once, but --join or --retry-join names others to \
-             join: leave out the seeds, or say how many servers bootstrap the cluster (3, for instance)",
+            "--bootstrap-expect 1 bootstraps a single-node cluster immediately, but --join or --retry-join lists other \
+             agents: leave out the seeds, or set --bootstrap-expect to the number of servers (3, for instance)",
         );
     }
     Ok(())
@@ -82,7 +82,7 @@ fn check_endpoints(draft: &Draft) -> Result<(), ConfigError> {
         [("--endpoint", draft.endpoints.len(), MAX_ENDPOINTS), ("--tag", draft.tags.len(), MAX_TAGS)]
     {
         if given > most {
-            return refused(format!("{flag} is given {given} times, and the others take {most}: give fewer"));
+            return refused(format!("{flag} is given {given} times, but the maximum is {most}: give fewer"));
         }
     }
     for (at, endpoint) in draft.endpoints.iter().enumerate() {
@@ -102,14 +102,14 @@ fn check_server(draft: &Draft) -> Result<(), ConfigError> {
     let is_secure = draft.server.as_ref().is_some_and(ServerFlag::is_secure);
     match (&draft.server, draft.role) {
         (Some(server), Role::Observer) => refused(format!(
-            "--server {server} is the server beside this agent, but an observer has none: leave it out, or leave out --role \
+            "--server {server} sets a local server, but an observer has none: leave it out, or leave out --role \
              observer"
         )),
         (Some(server), Role::Server) if is_secure && !cfg!(feature = "tls") => refused(format!(
             "--server {server} needs TLS, which this build does not have: build it with --features tls"
         )),
         (Some(server), Role::Server) if is_secure && ca.is_none() => refused(format!(
-            "--server {server} needs --server-ca-file FILE with the certificates that prove that server"
+            "--server {server} needs --server-ca-file FILE with the CA certificates that verify the server"
         )),
         _ if cert.is_some() != key.is_some() => {
             refused("--server-cert-file and --server-key-file go together: give both, or none")
@@ -141,7 +141,7 @@ fn check_ports(draft: &Draft) -> Result<(), ConfigError> {
             && overlaps(addr)
         {
             return refused(format!(
-                "--http {addr} and --bind {bind} want the same port: give one of them another"
+                "--http {addr} and --bind {bind} use the same port: change the port of one of them"
             ));
         }
     }
@@ -153,7 +153,7 @@ fn check_exposure(draft: &Draft) -> Result<(), ConfigError> {
     let exposed = draft.http.iter().find(|http| http.is_exposed());
     match (exposed, &draft.http_token_file) {
         (Some(HttpAddr::Tcp(addr)), None) => refused(format!(
-            "--http {addr} is no loopback address, and whoever reaches it could change things: give \
+            "--http {addr} is not a loopback address, so other hosts could make changes without a token: give \
              --http-token-file FILE, or listen on 127.0.0.1:{} or unix:PATH",
             addr.port()
         )),

@@ -75,7 +75,7 @@ impl Sources {
         let variables = environment::unknown(&self.host.variables).map(|name| {
             let hint = environment::similar(name).map(|known| format!(" (did you mean `{known}`?)"));
             format!(
-                "{name}{}: no flag has the name of this variable: correct it, or unset it",
+                "{name}{}: unknown environment variable: correct it, or unset it",
                 hint.unwrap_or_default()
             )
         });

@@ -44,8 +44,8 @@ pub(crate) fn gossip_addr(text: &str) -> Option<SocketAddr> {
 
 pub(super) fn bind(text: &str) -> Result<SocketAddr, String> {
     let (ip, port) = addr_and_port(text).ok_or_else(|| {
-        "is no address; write ADDR or ADDR:PORT, such as 0.0.0.0:7946 or [::]:7946 (--advertise takes interface \
-         names)"
+        "is not an IP address; write ADDR or ADDR:PORT, such as 0.0.0.0:7946 or [::]:7946 (--advertise takes \
+         interface names)"
             .to_owned()
     })?;
     Ok(SocketAddr::new(ip, port.unwrap_or(DEFAULT_GOSSIP_PORT)))
@@ -55,8 +55,8 @@ pub(super) fn advertise(text: &str) -> Result<Advertise, String> {
     if let Some((ip, port)) = addr_and_port(text) {
         if ip.is_unspecified() {
             return Err(
-                "is no address that others could reach; leave the flag out to have one worked out, or name \
-                        one, an interface or a network"
+                "is not an address that other agents can reach; leave the flag out to detect one automatically, or \
+                 give an address, an interface or a network"
                     .to_owned(),
             );
         }
@@ -64,12 +64,12 @@ pub(super) fn advertise(text: &str) -> Result<Advertise, String> {
     }
     let (name, port) = split_port(text);
     let port = port
-        .map(|port| port.parse().map_err(|_| format!("has no valid port: `{port}` is not one of 1 to 65535")))
+        .map(|port| port.parse().map_err(|_| format!("has no valid port: `{port}` is not between 1 and 65535")))
         .transpose()?;
     let port = nonzero(port)?;
     if name.contains('/') {
         let network: IpNet =
-            name.parse().map_err(|_| "is no network; write it as 10.0.0.0/8 or fd00::/8".to_owned())?;
+            name.parse().map_err(|_| "is not a network; write it as 10.0.0.0/8 or fd00::/8".to_owned())?;
         return Ok(Advertise::Network(network, port));
     }
     let like_an_address =
@@ -85,7 +85,7 @@ pub(super) fn advertise(text: &str) -> Result<Advertise, String> {
 
 fn nonzero(port: Option<u16>) -> Result<Option<u16>, String> {
     match port {
-        Some(0) => Err("has port 0, which nobody can reach; write the port that others see".to_owned()),
+        Some(0) => Err("has port 0, which is unreachable; write the port that peers connect to".to_owned()),
         port => Ok(port),
     }
 }
@@ -105,9 +105,9 @@ pub(crate) fn http(text: &str) -> Result<HttpAddr, String> {
         // `sun_path` holds 108 bytes including the terminating NUL, and the socket is first created with a temporary
         // suffix.
         return match path.as_os_str().len() {
-            0 => Err("names no path; write unix:/run/chronik-agent.sock".to_owned()),
+            0 => Err("has an empty path; write unix:/run/chronik-agent.sock".to_owned()),
             1..=100 => Ok(HttpAddr::Unix(path)),
-            _ => Err("is longer than the 100 bytes that a socket's path may have".to_owned()),
+            _ => Err("is longer than the 100-byte limit for a socket path".to_owned()),
         };
     }
     let text = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
@@ -121,7 +121,7 @@ pub(crate) fn http(text: &str) -> Result<HttpAddr, String> {
 /// Parses the maximum number of voters, which must be odd.
 pub(super) fn voters(text: &str) -> Result<VoterCount, String> {
     let count = text.parse::<u16>().map_err(|_| {
-        "is no number of voters: write an odd one, such as 3 or 5, or leave the flag out".to_owned()
+        "is not a valid number of voters: write an odd one, such as 3 or 5, or leave the flag out".to_owned()
     })?;
     count.try_into().map_err(|error: InvalidVoterCount| error.advice())
 }
@@ -133,7 +133,7 @@ pub(super) fn endpoint(text: &str) -> Result<EndpointFlag, String> {
     let name = name.parse().map_err(|error| format!("is not NAME=[HOST]:PORT: {error}"))?;
     let (host, port) = addr.rsplit_once(':').unwrap_or(("", addr));
     let port =
-        parse_port(port).map_err(|_| format!("has no valid port: `{port}` is not one of 1 to 65535"))?.get();
+        parse_port(port).map_err(|_| format!("has no valid port: `{port}` is not between 1 and 65535"))?.get();
     let host = match host {
         "" => None,
         host => Some(endpoint_host(host, port)?),
@@ -159,7 +159,7 @@ pub(super) fn web_host(text: &str) -> Result<String, String> {
     match text.parse() {
         Ok(Host::Name(_) | Host::Ip(IpAddr::V4(_))) => Ok(text.to_lowercase()),
         Ok(Host::Ip(IpAddr::V6(_))) | Err(_) => {
-            Err("is no host name; write it without scheme and port, such as node-1.example.com".to_owned())
+            Err("is not a valid host name; write it without scheme and port, such as node-1.example.com".to_owned())
         }
     }
 }
@@ -167,7 +167,7 @@ pub(super) fn web_host(text: &str) -> Result<String, String> {
 pub(super) fn tag(text: &str) -> Result<(TagKey, String), String> {
     let (key, value) = text.split_once('=').ok_or_else(|| "is not KEY=VALUE, such as zone=a".to_owned())?;
     let key = key.parse().map_err(|error| format!("is not KEY=VALUE: {error}"))?;
-    check_tag_value(value).map_err(|error| format!("has a value that is none: {}", error.rule))?;
+    check_tag_value(value).map_err(|error| format!("has an invalid value: {}", error.rule))?;
     Ok((key, value.to_owned()))
 }
 
@@ -195,7 +195,7 @@ pub(super) fn log_level(text: &str) -> Result<Targets, String> {
     let directives = text.split(',').map(str::trim).map(|word| directive(word).ok_or(word));
     let directives: Vec<_> = directives.collect::<Result<_, _>>().map_err(|word| {
         format!(
-            "has no level `{word}`; write one of {}, or directives such as info,chronik_agent=debug",
+            "has an invalid level `{word}`; write one of {}, or directives such as info,chronik_agent=debug",
             levels.join(", ")
         )
     })?;
@@ -216,7 +216,7 @@ fn is_own_module(module: &str) -> bool {
 
 /// Parses a validated name or id type. The error states that type's syntax rule.
 pub(super) fn rule<T: FromStr<Err = InvalidName>>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|error: InvalidName| format!("is no {}: write {}", error.what, error.rule))
+    text.parse().map_err(|error: InvalidName| format!("is not a valid {}: write {}", error.what, error.rule))
 }
 
 /// Parses one of a fixed set of values. The error suggests the closest match.
@@ -235,7 +235,8 @@ pub(super) fn count(text: &str) -> Result<NonZeroU16, String> {
     let count = text.parse().ok().filter(|count: &NonZeroU16| usize::from(count.get()) <= MOST_FOUNDERS);
     count.ok_or_else(|| {
         format!(
-            "is no number of servers: write 1 to {MOST_FOUNDERS}, usually 3 or 5, or leave the flag out never to bootstrap a cluster"
+            "is not a valid number of servers: write 1 to {MOST_FOUNDERS}, usually 3 or 5, or leave the flag out to \
+             disable bootstrapping"
         )
     })
 }
@@ -260,16 +261,16 @@ pub(super) fn truth(text: &str) -> Result<bool, String> {
 /// address.
 pub(super) fn seed_addr(text: &str) -> Result<SocketAddr, String> {
     gossip_addr(text.trim()).ok_or_else(|| {
-        "is no address; write 10.0.0.1 or 10.0.0.1:7946; for a name use --retry-join".to_owned()
+        "is not an IP address; write 10.0.0.1 or 10.0.0.1:7946; for a name use --retry-join".to_owned()
     })
 }
 
 pub(super) fn file_name(text: &str) -> Result<PathBuf, String> {
-    if text.is_empty() { Err("names no file".to_owned()) } else { expand_path(text) }
+    if text.is_empty() { Err("is an empty path".to_owned()) } else { expand_path(text) }
 }
 
 pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
-    if text.is_empty() { Err("names no directory".to_owned()) } else { expand_path(text) }
+    if text.is_empty() { Err("is an empty path".to_owned()) } else { expand_path(text) }
 }
 
 #[cfg(test)]
@@ -296,7 +297,7 @@ mod tests {
     #[test]
     fn a_directive_has_a_module_and_a_level() {
         for text in ["=", "=debug", "chronik_agent=", "info,="] {
-            assert!(log_level(text).unwrap_err().starts_with("has no level"), "{text}");
+            assert!(log_level(text).unwrap_err().starts_with("has an invalid level"), "{text}");
         }
         assert!(log_level("info, chronik_agent=debug").is_ok());
     }
