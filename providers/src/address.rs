@@ -193,15 +193,16 @@ pub enum AddressFault {
     #[error("has a bad port: a port is a number from 1 to 65535")]
     Port,
     /// The host is empty.
-    #[error("names no host: write HOST or HOST:PORT")]
+    #[error("has no host: write HOST or HOST:PORT")]
     NoHost,
     /// The host is not a valid DNS name.
     #[error(
-        "is no host name: labels of 1 to 63 letters, digits, `-` and `_` with dots between them, 253 characters at most (international names in their xn-- form)"
+        "is not a valid host name: use labels of 1 to 63 letters, digits, `-` and `_` with dots between them, \
+         253 characters at most (international names in their xn-- form)"
     )]
     Name,
     /// The host ends in a numeric label, as only IPv4 addresses do, but is not a valid IPv4 address.
-    #[error("is no IPv4 address: write four numbers from 0 to 255 with dots between them")]
+    #[error("is not a valid IPv4 address: write four numbers from 0 to 255 with dots between them")]
     NotIpv4,
 }
 

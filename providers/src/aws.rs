@@ -205,7 +205,7 @@ impl Provider {
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
         let late =
-            || Failure::new(FailureKind::Unavailable, &format!("not all pages within {POLL_TIMEOUT:?}"));
+            || Failure::new(FailureKind::Unavailable, &format!("timed out: not all result pages were received within {POLL_TIMEOUT:?}"));
         let seeds = timeout(POLL_TIMEOUT, Box::pin(self.poll())).await.unwrap_or_else(|_| Err(late()));
         answer(seeds)
     }

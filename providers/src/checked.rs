@@ -65,14 +65,14 @@ impl Reach {
 pub(crate) fn fault(ip: IpAddr) -> Option<&'static str> {
     match ip {
         IpAddr::V4(ip) if ip.octets()[0] == 0 => {
-            Some("is no host's address (filters give it for names that they block)")
+            Some("is not a host address (DNS filters return it for blocked names)")
         }
-        IpAddr::V4(ip) if ip.is_broadcast() => Some("is every host's address"),
-        IpAddr::V6(ip) if ip.is_unspecified() => Some("is no host's address"),
+        IpAddr::V4(ip) if ip.is_broadcast() => Some("is the broadcast address"),
+        IpAddr::V6(ip) if ip.is_unspecified() => Some("is not a host address"),
         IpAddr::V6(ip) if ip.is_unicast_link_local() => {
-            Some("is valid on one link, and does not say on which")
+            Some("is a link-local address without an interface")
         }
-        ip if ip.is_multicast() => Some("is the address of a group"),
+        ip if ip.is_multicast() => Some("is a multicast address"),
         IpAddr::V4(_) | IpAddr::V6(_) => None,
     }
 }
@@ -118,8 +118,8 @@ fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
             continue;
         }
         match (fault(addr.ip()), addr.port()) {
-            (Some(fault), _) => warnings.push(format!("{} {fault}: left out", addr.ip())),
-            (None, 0) => warnings.push(format!("{addr} has port 0, at which nobody listens: left out")),
+            (Some(fault), _) => warnings.push(format!("{} {fault}: ignored", addr.ip())),
+            (None, 0) => warnings.push(format!("{addr} has the invalid port 0: ignored")),
             (None, _) if reach.has(addr.ip()) => good.push(addr),
             (None, _) => {
                 elsewhere.insert(addr);
@@ -127,7 +127,7 @@ fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
         }
     }
     if good.len() > MAX_ADDRS {
-        warnings.push(format!("{} addresses: the first {MAX_ADDRS} of them are taken", good.len()));
+        warnings.push(format!("{} addresses: only the first {MAX_ADDRS} are used", good.len()));
         good.truncate(MAX_ADDRS);
     }
     bound(&mut warnings);
@@ -135,7 +135,7 @@ fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
         return Err(nothing_left(listed, elsewhere.first(), reach, &warnings));
     }
     if !elsewhere.is_empty() {
-        tracing::debug!(?elsewhere, "of a family that the socket cannot reach");
+        tracing::debug!(?elsewhere, "ignoring addresses of an IP family that the socket cannot reach");
     }
     let instances = instances.into_iter().map(|(addr, instance)| (plain(addr), instance));
     let instances = instances.filter(|(addr, _)| seen.contains(addr)).collect();
@@ -198,14 +198,14 @@ mod tests {
         let bad = [
             (
                 "0.0.0.0:1",
-                "0.0.0.0 is no host's address (filters give it for names that they block): left out",
+                "0.0.0.0 is not a host address (DNS filters return it for blocked names): ignored",
             ),
-            ("255.255.255.255:1", "255.255.255.255 is every host's address: left out"),
-            ("224.0.0.1:1", "224.0.0.1 is the address of a group: left out"),
-            ("[::]:1", ":: is no host's address: left out"),
-            ("[ff02::1]:1", "ff02::1 is the address of a group: left out"),
-            ("[fe80::1]:1", "fe80::1 is valid on one link, and does not say on which: left out"),
-            ("10.0.0.1:0", "10.0.0.1:0 has port 0, at which nobody listens: left out"),
+            ("255.255.255.255:1", "255.255.255.255 is the broadcast address: ignored"),
+            ("224.0.0.1:1", "224.0.0.1 is a multicast address: ignored"),
+            ("[::]:1", ":: is not a host address: ignored"),
+            ("[ff02::1]:1", "ff02::1 is a multicast address: ignored"),
+            ("[fe80::1]:1", "fe80::1 is a link-local address without an interface: ignored"),
+            ("10.0.0.1:0", "10.0.0.1:0 has the invalid port 0: ignored"),
         ];
         for (addr, warning) in bad {
             let answer = check(seeds(&[addr, "10.0.0.2:1"]), Reach::All).unwrap();

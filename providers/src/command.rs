@@ -21,7 +21,7 @@ const MAX_SHOWN: usize = 200;
 /// Returns a message that completes "the command ", and includes the last line of standard error.
 pub(crate) async fn run(command: &str, time: Duration, longest: usize) -> Result<Vec<u8>, String> {
     let mut group = Group::start(command, Stdio::piped())
-        .map_err(|e| format!("cannot be started, for it needs `sh`: {e}"))?;
+        .map_err(|e| format!("cannot be started (it needs `sh`): {e}"))?;
     let (output, complaint) = (group.0.stdout.take(), group.0.stderr.take());
     let outcome = timeout(time, async {
         let (output, complaint) = tokio::try_join!(read(output, longest), read_end(complaint))?;
@@ -33,7 +33,7 @@ pub(crate) async fn run(command: &str, time: Duration, longest: usize) -> Result
         Err(format!("failed ({status}){complaint}"))
     });
     outcome.await.unwrap_or_else(|_| {
-        Err(format!("was not done within {time:?}, or what it has started was not, and was killed"))
+        Err(format!("or one of its child processes did not finish within {time:?} and was killed"))
     })
 }
 
@@ -93,7 +93,7 @@ mod tests {
             assert_eq!(run(command, LONG, 10).await, Err(fault.to_owned()), "{command}");
         }
         let late = run("yes >&2", Duration::from_millis(200), 10).await.unwrap_err();
-        assert_eq!(late, "was not done within 200ms, or what it has started was not, and was killed");
+        assert_eq!(late, "or one of its child processes did not finish within 200ms and was killed");
         let missing = run("no-such-command-here", LONG, 10).await.unwrap_err();
         assert!(
             missing.starts_with("failed (exit status: 127): ") && missing.contains("not found"),

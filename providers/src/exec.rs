@@ -66,7 +66,7 @@ impl Provider {
         let printed = command::run(&self.program.command, TIME, listed::LIMIT).await;
         let printed = printed.map_err(|fault| format!("the command {fault}"))?;
         let seeds = listed::seeds(&printed, self.program.port, &self.names).await;
-        seeds.map_err(|fault| format!("what the command prints {fault}"))
+        seeds.map_err(|fault| format!("the command's output {fault}"))
     }
 }
 

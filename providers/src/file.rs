@@ -80,7 +80,7 @@ impl Provider {
         let path = self.list.path.clone();
         let Ok(turn) = Arc::clone(&self.reading).try_acquire_owned() else {
             return Err(format!(
-                "{} is being read since an earlier poll: does its disk answer?",
+                "{} is still being read by an earlier poll: is its disk responding?",
                 path.display()
             ));
         };

@@ -42,7 +42,7 @@ pub(crate) async fn seeds(document: &[u8], port: Option<NonZeroU16>, names: &Nam
         addrs.iter_mut().for_each(|addr| addr.port = port);
     }
     let found = names.look_up(&addrs).await;
-    let seeds = found.map_err(|fault| format!("lists no address that is known: {fault}"))?;
+    let seeds = found.map_err(|fault| format!("lists no address that can be resolved: {fault}"))?;
     warnings.extend(seeds.warnings);
     Ok(Seeds { warnings, ..seeds })
 }
@@ -84,7 +84,7 @@ impl Listed {
             }
         }
         if listed.invalid > MAX_REPORTED {
-            listed.warnings.push(format!("{} more words are not addresses", listed.invalid - MAX_REPORTED));
+            listed.warnings.push(format!("{} more entries are not addresses", listed.invalid - MAX_REPORTED));
         }
         if listed.is_truncated {
             listed
@@ -130,7 +130,8 @@ impl Listed {
 
     /// Adds the addresses from a JSON list, and returns the number of entries, valid or not.
     fn take_json(&mut self, list: &Value) -> Result<usize, String> {
-        let fault = "is JSON, and no list of addresses: write [\"10.0.0.1:7946\"], or Prometheus' [{\"targets\": […]}]";
+        let fault = "is JSON, but not a list of addresses: write [\"10.0.0.1:7946\"], or Prometheus' \
+         [{\"targets\": […]}]";
         let mut words = 0;
         for item in list.as_array().ok_or(fault)? {
             let targets = match item.as_object() {
@@ -254,7 +255,7 @@ mod tests {
         assert_eq!(warnings, ["more than 16384 addresses: only the first 16384 are used"]);
         let (_, warnings) = read(&format!("a{}", " 8301".repeat(100))).unwrap();
         assert_eq!(warnings[0], "line 1: `8301` is a number, not an address: write a port as HOST:PORT");
-        assert_eq!(warnings[MAX_REPORTED..], ["92 more words are not addresses"]);
+        assert_eq!(warnings[MAX_REPORTED..], ["92 more entries are not addresses"]);
         let json = format!("[{}\"a\"]", "\"a\",".repeat(MAX_JSON_VALUES));
         assert_eq!(read(&json).unwrap_err(), "has more than the limit of 131072 JSON values");
     }
@@ -277,7 +278,7 @@ mod tests {
             (r#"["10.0.0.1""#, "is not valid JSON: EOF while parsing a list at line 1 column 11"),
             (
                 r#"{"targets": ["a"]}"#,
-                "is JSON, and no list of addresses: write [\"10.0.0.1:7946\"], or Prometheus' [{\"targets\": […]}]",
+                "is JSON, but not a list of addresses: write [\"10.0.0.1:7946\"], or Prometheus' [{\"targets\": […]}]",
             ),
         ] {
             assert_eq!(read(document), Err(fault.to_owned()), "{document}");

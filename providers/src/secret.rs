@@ -45,13 +45,13 @@ impl SecretSource {
             |problem: &str| Err(SpecError::Secret { key: key.to_owned(), problem: problem.to_owned() });
         if value == REDACTED {
             return fault(
-                "this is what a printed spec shows in place of a secret: give the secret, env:NAME or file:PATH",
+                "this is the placeholder for a redacted secret: give the secret, env:NAME or file:PATH",
             );
         }
         match value.split_once(':') {
-            Some(("env", "")) => fault("env: names no variable: write env:NAME"),
+            Some(("env", "")) => fault("env: has no variable name: write env:NAME"),
             Some(("env", name)) => Ok(Self::Env(name.to_owned())),
-            Some(("file", "")) => fault("file: names no file: write file:PATH"),
+            Some(("file", "")) => fault("file: has no path: write file:PATH"),
             Some(("file", path)) => match crate::expand_path(path) {
                 Ok(path) => Ok(Self::File(path)),
                 Err(problem) => fault(&format!("{path} {problem}")),
@@ -90,7 +90,7 @@ fn read_env(name: &str) -> Result<String, String> {
             format!("the environment variable {name} is not set: set it, or use file:PATH")
         }
         std::env::VarError::NotUnicode(_) => {
-            format!("the environment variable {name} holds bytes that are no text")
+            format!("the environment variable {name} is not valid UTF-8")
         }
     })
 }

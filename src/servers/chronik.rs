@@ -258,7 +258,7 @@ impl Chronik {
     async fn propose(&self, path: &str, body: &Value, id: u16, before: &View) -> Result<(), AskError> {
         let was_voter = before.voters.contains(&id);
         if let Some(obstacle) = self.agreement.borrow().obstacle(was_voter.then_some(id)) {
-            return Err(self.client.fault(path, Fault::Refused(format!("held by the agent: {obstacle}"))));
+            return Err(self.client.fault(path, Fault::Refused(format!("blocked by the agent: {obstacle}"))));
         }
         let mut is_accepted = false;
         let applied = async {

@@ -229,7 +229,7 @@ impl MemberChange {
         match self {
             Self::Remove { member, gone } => Ok((member, gone)),
             Self::Admit { .. } | Self::Promote { .. } | Self::Swap { .. } | Self::Move { .. } => {
-                Err(Fault::Refused("every server takes its place itself".to_owned()))
+                Err(Fault::Refused("servers of this kind join automatically; only removal is supported".to_owned()))
             }
         }
     }
@@ -316,7 +316,7 @@ pub struct ServerMember {
 
 /// An error from reading a server's data, for example when the data does not identify its server.
 #[derive(Debug, thiserror::Error)]
-#[error("the data in {} does not read ({problem}): restore it, or have this server replaced", path.display())]
+#[error("cannot read the data in {} ({problem}): restore it, or replace this server", path.display())]
 pub struct DataError {
     /// The file or directory that could not be read.
     pub path: PathBuf,

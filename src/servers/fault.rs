@@ -19,46 +19,46 @@ pub struct AskError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     /// The connection failed: nothing is listening, or the network blocks it.
-    #[error("cannot be reached ({0}): start the server, or say with --server where it is asked")]
+    #[error("cannot be reached ({0}): start the server, or set --server to its address")]
     Unreachable(String),
     /// The request timed out.
     #[error("gave no answer within {} s: look at the server's log", .0.as_secs())]
     Silent(Duration),
     /// The connection broke before the response was complete.
-    #[error("broke off its answer ({0}): look at the server's log")]
+    #[error("sent an incomplete response ({0}): look at the server's log")]
     Broken(String),
     /// The server responded with an HTTP error status.
-    #[error("answered with status {0}: look at the server's log, or say with --server where it is asked")]
+    #[error("answered with status {0}: look at the server's log, or set --server to its address")]
     Status(u16),
     /// The server is running but is not part of a quorum.
     #[error("has no leader: start a majority of the members, and look at its log")]
     Leaderless,
     /// The server refused the request.
-    #[error("refuses ({0}): look at the server's log")]
+    #[error("refused the request ({0}): look at the server's log")]
     Refused(String),
     /// The server responded with a redirect. It is not followed, because the response must come from the local server.
-    #[error("redirects to {0:?}: say with --server where the server beside this agent itself is asked")]
+    #[error("redirects to {0:?}: set --server to the local server's own address")]
     Redirect(String),
     /// The response exceeds the size limit for this kind of server.
-    #[error("answered with more than {0} bytes: say with --server where the server is asked")]
+    #[error("answered with more than {0} bytes: set --server to the server's address")]
     TooLong(usize),
     /// The response is not in the format expected from this kind of server.
     #[error("gave no usable reply ({0}): fix that, or check the kind and address in --server")]
     NotUnderstood(String),
     /// Two responses in the same poll came from different servers, as happens behind a load balancer.
     #[error(
-        "answered for two servers, {0} and {1}: say with --server where one of them is asked, not a balancer"
+        "answered for two servers, {0} and {1}: set --server to the local server, not a load balancer"
     )]
     TwoServers(String, String),
     /// A hook reported that the server is down, or failed to make a change.
-    #[error("failed ({0}): run it by hand, with the same on its standard input")]
+    #[error("failed ({0}): run it by hand, with the same standard input")]
     Program(String),
     /// The admin credential is missing, unreadable or rejected.
     #[error("cannot authenticate the agent ({0}): check --server-secret-file")]
     Secret(String),
     /// TLS failed: the server's certificate could not be verified, or the server rejected the agent's.
     #[error(
-        "cannot be asked by TLS ({0}): look at --server-ca-file, --server-cert-file and --server-key-file"
+        "cannot be reached over TLS ({0}): look at --server-ca-file, --server-cert-file and --server-key-file"
     )]
     Tls(String),
 }

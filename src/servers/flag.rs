@@ -122,8 +122,8 @@ impl FromStr for ServerFlag {
             let words: Vec<_> = Kind::ALL.iter().map(|kind| kind.word()).collect();
             let all = words.join(", ");
             match nearest(word, words) {
-                Some(near) => format!("is no kind of server: did you mean `{near}`?"),
-                None => format!("is no kind of server: write KIND or KIND=URL, where KIND is one of {all}"),
+                Some(near) => format!("is not a known kind of server: did you mean `{near}`?"),
+                None => format!("is not a known kind of server: write KIND or KIND=URL, where KIND is one of {all}"),
             }
         })?;
         let place = place.or(kind.facts().default_url).unwrap_or_default();
@@ -140,7 +140,7 @@ impl FromStr for ServerFlag {
             Kind::Hooks if place.starts_with('/') => Ok(Self::Hooks(PathBuf::from(place))),
             Kind::Hooks if place.starts_with(['~', '$']) => expand_path(place).map(Self::Hooks),
             Kind::Hooks => {
-                Err("names no directory from the root on: write hooks=/etc/chronik-agent/hooks".to_owned())
+                Err("needs an absolute directory path: write hooks=/etc/chronik-agent/hooks".to_owned())
             }
         }
     }
@@ -162,11 +162,11 @@ mod tests {
         assert_eq!(flag("etcd").unwrap(), "etcd=http://127.0.0.1:2379");
         assert_eq!(flag("chronik").unwrap(), "chronik=http://127.0.0.1:6092");
         assert_eq!(flag("etcd=http://db1:4001").unwrap(), "etcd=http://db1:4001");
-        assert_eq!(flag("etc").unwrap_err(), "is no kind of server: did you mean `etcd`?");
+        assert_eq!(flag("etc").unwrap_err(), "is not a known kind of server: did you mean `etcd`?");
         let kinds = "where KIND is one of chronik, etcd, nats, rabbitmq, redis, zookeeper, hooks";
         assert!(flag("sql").unwrap_err().ends_with(kinds));
         assert_eq!(flag("hooks=/etc/hooks").unwrap(), "hooks=/etc/hooks");
-        assert!(flag("hooks").unwrap_err().starts_with("names no directory") && flag("hooks=x").is_err());
+        assert!(flag("hooks").unwrap_err().starts_with("needs an absolute directory") && flag("hooks=x").is_err());
         assert_eq!(flag("zookeeper").unwrap(), "zookeeper=127.0.0.1:2181");
         assert_eq!(flag("zookeeper=tls://zk1:2281").unwrap(), "zookeeper=tls://zk1:2281");
         assert!(
@@ -174,6 +174,6 @@ mod tests {
                 .unwrap_err()
                 .ends_with("write HOST:PORT, such as 127.0.0.1:2181")
         );
-        assert!(flag("etcd=db1").unwrap_err().starts_with("has no URL `db1`: write http://HOST:PORT"));
+        assert!(flag("etcd=db1").unwrap_err().starts_with("has an invalid URL `db1`: write http://HOST:PORT"));
     }
 }

@@ -167,7 +167,7 @@ impl Hooks {
                 self.run(REMOVE, asked).await.map(|_| ())
             }
             MemberChange::Promote { .. } | MemberChange::Swap { .. } | MemberChange::Move { .. } => {
-                let problem = "no program gives votes or other addresses".to_owned();
+                let problem = "hooks cannot promote a member or change its address".to_owned();
                 Err(self.fault("", Fault::Program(problem)))
             }
         }
@@ -196,7 +196,7 @@ impl Driver for Hooks {
     }
 
     fn look(&self, place: &DataPlace) -> Result<Option<Identity>, DataError> {
-        let problem = "no program says whose it is".to_owned();
+        let problem = "hooks cannot identify which server the data belongs to".to_owned();
         Err(DataError { path: place.dir.clone(), problem })
     }
 

@@ -48,7 +48,7 @@ impl Choice for Kind {
             Self::RabbitMq => "RabbitMQ 3.10 or later",
             Self::Redis => "Redis with Sentinel, 6.2 or later",
             Self::ZooKeeper => "ZooKeeper 3.5 or later",
-            Self::Hooks => "Any other, by programs in a directory",
+            Self::Hooks => "Any other server, using hook programs in a directory",
         }
     }
 }

@@ -242,7 +242,7 @@ impl Driver for Nats {
     }
 
     fn look(&self, place: &DataPlace) -> Result<Option<Identity>, DataError> {
-        let problem = "no file of a NATS says whose it is".to_owned();
+        let problem = "NATS data files do not identify their server".to_owned();
         Err(DataError { path: place.dir.clone(), problem })
     }
 

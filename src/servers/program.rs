@@ -23,7 +23,7 @@ const INCONCLUSIVE_CODES: [i32; 3] = [77, 126, 127];
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// The program timed out.
-    #[error("it had not ended after {} s, and was killed", .0.as_secs())]
+    #[error("it timed out after {} s, and was killed", .0.as_secs())]
     Late(Duration),
     /// The program's output exceeded the size limit.
     #[error("it wrote more than {0} bytes, and was killed")]

@@ -40,7 +40,7 @@ impl Url {
     pub(super) fn read(text: &str, schemes: Schemes) -> Result<Self, String> {
         let Schemes { plain, secure, port } = schemes;
         let shape =
-            || format!("has no URL `{text}`: write {plain}://HOST:PORT, such as {plain}://127.0.0.1:{port}");
+            || format!("has an invalid URL `{text}`: write {plain}://HOST:PORT, such as {plain}://127.0.0.1:{port}");
         let (is_secure, rest) = match text.split_once("://") {
             Some((scheme, rest)) if scheme == plain => (false, rest),
             Some((scheme, rest)) if scheme == secure => (true, rest),
@@ -62,7 +62,7 @@ impl Url {
     /// Fails if the address is invalid. The message is worded to follow the flag.
     pub fn of_port(text: &str) -> Result<Self, String> {
         let read = Self::read(&format!("http://{text}"), HTTP);
-        read.map_err(|_| format!("has no address `{text}`: write HOST:PORT, such as 127.0.0.1:2181"))
+        read.map_err(|_| format!("has an invalid address `{text}`: write HOST:PORT, such as 127.0.0.1:2181"))
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
             ["127.0.0.1:2379", "ftp://a:1", "http://a", "http://a:0", "http://a:1/v3", "http://u:p@a:1", ""]
         {
             let error = text.parse::<Url>().unwrap_err();
-            assert!(error.starts_with(&format!("has no URL `{text}`: write http://HOST:PORT")), "{error}");
+            assert!(error.starts_with(&format!("has an invalid URL `{text}`: write http://HOST:PORT")), "{error}");
         }
     }
 }

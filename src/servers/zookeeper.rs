@@ -174,15 +174,15 @@ impl ZooKeeper {
         let refused = |problem: &str| self.port.fault(CONFIGURATION, Fault::Refused(problem.to_owned()));
         let version = version.unwrap_or(list.version);
         if list.version != version {
-            return Err(refused("the list has changed since"));
+            return Err(refused("the configuration has changed since it was read"));
         }
         let listed = |member: &str| {
             let server = member.parse().ok().and_then(|id| list.server(id)).cloned();
-            server.ok_or_else(|| refused(&format!("it lists no member {member}")))
+            server.ok_or_else(|| refused(&format!("member {member} is not in the configuration")))
         };
         let (joining, leaving) = match change {
             MemberChange::Admit { address, endpoints, number, votes, .. } => {
-                let number = number.ok_or_else(|| refused("nobody has given the newcomer a number"))?;
+                let number = number.ok_or_else(|| refused("the joining server has not been assigned a server id"))?;
                 let newcomer =
                     list.newcomer(number, address, endpoints, *votes).map_err(|it| refused(&it))?;
                 (Some(newcomer), None)

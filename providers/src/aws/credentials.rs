@@ -81,7 +81,7 @@ pub(crate) fn read(keys: &AccessKeys) -> Result<Credentials, SpecError> {
 
 fn no_profile(name: &str, reason: &str) -> Failure {
     let sentence =
-        format!("the profile `{name}` gives no credentials: check the AWS configuration files ({reason})");
+        format!("the profile `{name}` provides no credentials: check the AWS configuration files ({reason})");
     Failure::new(FailureKind::Rejected, &sentence)
 }
 
@@ -119,7 +119,7 @@ impl Places<'_> {
         if let Some(half) = half {
             return Failure::new(
                 FailureKind::Rejected,
-                &format!("{half}, and no other place has credentials"),
+                &format!("{half}, and no other source has credentials"),
             );
         }
         let reason = match &self.settings.profile {
@@ -152,7 +152,8 @@ impl Places<'_> {
             }
             Some(Origin::Login { profile }) => {
                 let sentence = format!(
-                    "the profile `{profile}` logs a person in (SSO), which no agent can: give it a role, or keys"
+                    "the profile `{profile}` needs an interactive login (SSO), which is not supported: give it \
+                     a role or access keys"
                 );
                 Err(Failure::new(FailureKind::Rejected, &sentence))
             }
@@ -163,7 +164,7 @@ impl Places<'_> {
                     .profile_name(name)
                     .build();
                 let place = if self.settings.has_role() {
-                    format!("{}, asked for the role of the profile `{name}`,", self.settings.sts())
+                    format!("{}, called to assume the role of the profile `{name}`,", self.settings.sts())
                 } else {
                     format!("the profile `{name}`")
                 };
@@ -185,7 +186,7 @@ impl Places<'_> {
             if let Some(id) = &role.external_id {
                 provider = provider.external_id(id);
             }
-            let place = format!("{}, asked for the role {},", self.settings.sts(), role.arn);
+            let place = format!("{}, called to assume the role {},", self.settings.sts(), role.arn);
             let provider = provider.build_from_provider(credentials).await;
             credentials = ask(&place, &provider).await?.map_err(|reason| no_profile(&role.arn, &reason))?;
         }
@@ -197,12 +198,12 @@ impl Places<'_> {
         let Some(path) = variable("AWS_WEB_IDENTITY_TOKEN_FILE") else { return Ok(None) };
         if variable("AWS_ROLE_ARN").is_none() {
             let sentence =
-                format!("AWS_WEB_IDENTITY_TOKEN_FILE={path} needs its other half: set AWS_ROLE_ARN");
+                format!("AWS_WEB_IDENTITY_TOKEN_FILE={path} also needs a role: set AWS_ROLE_ARN");
             return Err(Failure::new(FailureKind::Rejected, &sentence));
         }
         check_file("AWS_WEB_IDENTITY_TOKEN_FILE", &path)?;
         let provider = WebIdentityTokenCredentialsProvider::builder().configure(&self.config()).build();
-        let place = format!("{}, asked with the token of AWS_WEB_IDENTITY_TOKEN_FILE,", self.settings.sts());
+        let place = format!("{}, called with the token from AWS_WEB_IDENTITY_TOKEN_FILE,", self.settings.sts());
         ask(&place, &provider).await.map(Result::ok)
     }
 
@@ -234,7 +235,7 @@ fn environment() -> Result<Credentials, Option<String>> {
     let id = variable("AWS_ACCESS_KEY_ID");
     let secret = variable("AWS_SECRET_ACCESS_KEY").or_else(|| variable("SECRET_ACCESS_KEY"));
     let token = variable("AWS_SESSION_TOKEN");
-    let half = |set, missing| Err(Some(format!("{set} is set without its other half: set {missing} too")));
+    let half = |set, missing| Err(Some(format!("{set} is set, but the credentials are incomplete: set {missing} too")));
     match (id, secret, &token) {
         (Some(id), Some(secret), _) => {
             let [id, secret] = [id, secret].map(|half| half.trim().to_owned());
@@ -256,7 +257,7 @@ async fn ask(place: &str, provider: &impl ProvideCredentials) -> Result<Said, Fa
     let Ok(answer) = timeout(PLACE_TIME, provider.provide_credentials()).await else {
         return fail(
             Unavailable,
-            &format!("gave no credentials within {PLACE_TIME:?}: is there a route to it?"),
+            &format!("returned no credentials within {PLACE_TIME:?}: is there a route to it?"),
         );
     };
     let error = match answer {
@@ -267,10 +268,10 @@ async fn ask(place: &str, provider: &impl ProvideCredentials) -> Result<Said, Fa
     match error {
         CredentialsError::CredentialsNotLoaded(_) => Ok(Err(text.trim_start_matches(NOT_ENABLED).to_owned())),
         CredentialsError::InvalidConfiguration(_) => {
-            fail(Rejected, &format!("is configured wrongly ({text})"))
+            fail(Rejected, &format!("is misconfigured ({text})"))
         }
-        _ if REFUSALS.iter().any(|code| text.contains(code)) => fail(Rejected, &format!("refuses ({text})")),
-        _ => fail(Unavailable, &format!("gives no credentials ({text})")),
+        _ if REFUSALS.iter().any(|code| text.contains(code)) => fail(Rejected, &format!("refused the request ({text})")),
+        _ => fail(Unavailable, &format!("returned no credentials ({text})")),
     }
 }
 

@@ -103,7 +103,7 @@ impl Failure {
                 let bundle = &way.bundle;
                 let sentence = format!(
                     "the certificate of {name} is not trusted: is there a CA bundle at {bundle}, or a proxy in between? \
-                     AWS_CA_BUNDLE names a bundle of your own"
+                     Set AWS_CA_BUNDLE to use your own bundle"
                 );
                 (Unavailable, sentence)
             }
@@ -112,7 +112,7 @@ impl Failure {
                 (Rejected, "the request cannot be made".to_owned())
             }
             SdkError::DispatchFailure(_) => (Unavailable, format!("the request to {name} failed")),
-            SdkError::ResponseError(_) => (Unavailable, format!("the answer of {name} broke off")),
+            SdkError::ResponseError(_) => (Unavailable, format!("the response from {name} was interrupted")),
             SdkError::ConstructionFailure(_) => (Rejected, "the request cannot be made".to_owned()),
             _ => (Unavailable, format!("the request to {name} failed")),
         };
@@ -232,7 +232,7 @@ fn kind_of(code: &str, status: u16, message: &str, service: Service) -> Meaning 
         }
         _ => {
             let (kind, fault) =
-                if status >= 500 { (Unavailable, "has a fault") } else { (Rejected, "refuses the request") };
+                if status >= 500 { (Unavailable, "reported a server error") } else { (Rejected, "refused the request") };
             return Meaning { kind, session: Keep, sentence: format!("{} {fault}", service.name()).into() };
         }
     };

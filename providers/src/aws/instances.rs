@@ -70,7 +70,7 @@ pub(crate) async fn list(client: &Client, spec: &Instances, port: u16, way: &Way
             _ => return Ok(listing.into_seeds(spec.addr_type, port)),
         }
     }
-    let sentence = format!("EC2 gives page after page: stopped after {MAX_PAGES}, is the endpoint EC2?");
+    let sentence = format!("EC2 returned too many pages: stopped after {MAX_PAGES}; is the endpoint EC2?");
     Err(Failure::new(FailureKind::Unavailable, &sentence))
 }
 
@@ -96,7 +96,7 @@ impl Listing {
                 Ok(_) => {}
                 Err(_) if self.warnings.len() < MAX_WARNINGS => {
                     let id = short(instance.instance_id().unwrap_or("an instance"));
-                    self.warnings.push(format!("{id} has the address `{}`, which is none", short(text)));
+                    self.warnings.push(format!("{id} has the address `{}`, which is invalid", short(text)));
                 }
                 Err(_) => {}
             }
@@ -112,7 +112,7 @@ impl Listing {
             // public.
             let hint = match self.bare_with_v6 {
                 0 => String::new(),
-                some => format!("; {some} of them have an IPv6 address: addr_type=public_v6 takes those"),
+                some => format!("; {some} of them have an IPv6 address: addr_type=public_v6 selects those"),
             };
             self.warnings.push(format!("{bare} of {all} instances have no {kind} address{hint}"));
         }
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn private_v6_is_unique_local_and_public_v6_is_all() {
-        let junk = "i-1 has the address `junk`, which is none".to_owned();
+        let junk = "i-1 has the address `junk`, which is invalid".to_owned();
         assert_eq!(
             seeds(AddrType::PrivateV6),
             (
@@ -191,7 +191,7 @@ mod tests {
                 vec![
                     junk.clone(),
                     "1 of 2 instances have no private_v6 address; 1 of them have an IPv6 address: \
-                     addr_type=public_v6 takes those"
+                     addr_type=public_v6 selects those"
                         .to_owned()
                 ]
             )
@@ -222,7 +222,8 @@ mod tests {
     #[test]
     fn one_private_v4_and_no_public_one() {
         assert_eq!(seeds(AddrType::PrivateV4), (vec!["10.0.0.1:7946".to_owned()], vec![]));
-        let none = "2 of 2 instances have no public_v4 address; 2 of them have an IPv6 address: addr_type=public_v6 takes those".to_owned();
+        let none = "2 of 2 instances have no public_v4 address; 2 of them have an IPv6 address: \
+         addr_type=public_v6 selects those".to_owned();
         assert_eq!(seeds(AddrType::PublicV4), (vec![], vec![none]));
     }
 }

@@ -55,17 +55,17 @@ async fn read(output: Option<impl AsyncRead + Unpin>) -> std::io::Result<Vec<u8>
 /// Parses `{"Version": 1, "AccessKeyId": …, "SecretAccessKey": …, "SessionToken": …, "Expiration": …}`.
 fn parse(output: &[u8]) -> Result<Credentials, String> {
     let printed: serde_json::Value = serde_json::from_slice(output)
-        .map_err(|e| format!("prints no JSON: line {}, column {}", e.line(), e.column()))?;
+        .map_err(|e| format!("printed invalid JSON: line {}, column {}", e.line(), e.column()))?;
     if printed["Version"] != 1 {
-        return Err("prints no `\"Version\": 1`".to_owned());
+        return Err("printed no `\"Version\": 1`".to_owned());
     }
     let text = |key: &str| printed[key].as_str().filter(|text| !text.is_empty());
-    let need = |key: &str| text(key).ok_or_else(|| format!("prints no `{key}`"));
+    let need = |key: &str| text(key).ok_or_else(|| format!("printed no `{key}`"));
     let expiry = match text("Expiration") {
         Some(text) => {
             let time = DateTime::from_str(text, DateTimeFormat::DateTimeWithOffset);
             let time = time.ok().and_then(|time| std::time::SystemTime::try_from(time).ok());
-            Some(time.ok_or("prints an `Expiration` that is no time")?)
+            Some(time.ok_or("printed an invalid `Expiration` time")?)
         }
         None => None,
     };
@@ -98,13 +98,13 @@ mod tests {
         let secret = "wJalrXUtnFEMI";
         for (command, sentence) in [
             (format!("echo {secret} >&2; exit 3"), "failed (exit status: 3)"),
-            (format!("echo {secret}"), "prints no JSON: line 1, column 1"),
-            ("echo '{}'".to_owned(), "prints no `\"Version\": 1`"),
-            (format!("echo '{{\"Version\":1,\"SecretAccessKey\":\"{secret}\"}}'"), "prints no `AccessKeyId`"),
+            (format!("echo {secret}"), "printed invalid JSON: line 1, column 1"),
+            ("echo '{}'".to_owned(), "printed no `\"Version\": 1`"),
+            (format!("echo '{{\"Version\":1,\"SecretAccessKey\":\"{secret}\"}}'"), "printed no `AccessKeyId`"),
             (
                 "echo '{\"Version\":1,\"AccessKeyId\":\"a\",\"SecretAccessKey\":\"b\",\"Expiration\":\"x\"}'"
                     .to_owned(),
-                "prints an `Expiration` that is no time",
+                "printed an invalid `Expiration` time",
             ),
             ("yes".to_owned(), "failed ("),
         ] {

@@ -62,13 +62,13 @@ fn check(place: &str, value: String) -> Result<Region, Failure> {
     if is_region(&value) {
         return Ok(Region::new(value));
     }
-    let sentence = format!("{place} is {value:?}, which is no region: write one like us-east-1");
+    let sentence = format!("{place} is {value:?}, which is not a valid region: write one like us-east-1");
     Err(Failure::new(FailureKind::Rejected, &sentence))
 }
 
 async fn ask_metadata(metadata: &imds::Client) -> Result<Region, String> {
     if variable("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
-        return Err("AWS_EC2_METADATA_DISABLED forbids to ask instance metadata".to_owned());
+        return Err("AWS_EC2_METADATA_DISABLED disables instance metadata".to_owned());
     }
     let region = metadata.get(METADATA_PATH).await.map_err(|e| chain(&e))?;
     Ok(Region::new(String::from(region)))
@@ -80,7 +80,7 @@ async fn ask_ecs() -> Option<Region> {
     match timeout(ECS_TIMEOUT, ask_task(&uri)).await {
         Ok(Ok(region)) => Some(region),
         Ok(Err(error)) => {
-            tracing::warn!(uri, error, "the ECS task's metadata does not tell the region");
+            tracing::warn!(uri, error, "the ECS task's metadata does not provide the region");
             None
         }
         Err(_) => {
@@ -93,8 +93,8 @@ async fn ask_ecs() -> Option<Region> {
 /// Fetches the region from the task metadata endpoint. Uses HTTP/1.0, so that the response ends when the connection
 /// closes.
 async fn ask_task(uri: &str) -> Result<Region, String> {
-    let uri: http::Uri = uri.parse().map_err(|e| format!("{ECS_METADATA} is no URL: {e}"))?;
-    let authority = uri.authority().ok_or_else(|| format!("{ECS_METADATA} names no host"))?;
+    let uri: http::Uri = uri.parse().map_err(|e| format!("{ECS_METADATA} is not a valid URL: {e}"))?;
+    let authority = uri.authority().ok_or_else(|| format!("{ECS_METADATA} has no host"))?;
     let addr = (authority.host(), authority.port_u16().unwrap_or(80));
     let mut stream = TcpStream::connect(addr).await.map_err(|e| e.to_string())?;
     let request =
@@ -107,14 +107,14 @@ async fn ask_task(uri: &str) -> Result<Region, String> {
 
 /// Parses the region out of `{"TaskARN": "arn:aws:ecs:REGION:ACCOUNT:task/…"}`.
 pub(super) fn region_of_task(answer: &str) -> Result<Region, String> {
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or("the answer is no HTTP")?;
+    let (head, body) = answer.split_once("\r\n\r\n").ok_or("the response is not valid HTTP")?;
     let status = head.split_whitespace().nth(1).unwrap_or_default();
     if status != "200" {
         return Err(format!("HTTP {status}"));
     }
     let task: serde_json::Value =
-        serde_json::from_str(body).map_err(|e| format!("the answer is no JSON: {e}"))?;
-    let arn = task["TaskARN"].as_str().ok_or("the answer has no TaskARN")?;
+        serde_json::from_str(body).map_err(|e| format!("the response is not valid JSON: {e}"))?;
+    let arn = task["TaskARN"].as_str().ok_or("the response has no TaskARN")?;
     match arn.split(':').nth(3) {
         Some(region) if !region.is_empty() => Ok(Region::new(region.to_owned())),
         _ => Err(format!("the TaskARN {arn} has no region")),
@@ -131,9 +131,9 @@ mod tests {
         let arn = "HTTP/1.0 200 OK\r\nA: b\r\n\r\n{\"TaskARN\":\"arn:aws:ecs:eu-north-1:1:task/c/t\"}";
         assert_eq!(ask(arn), Ok("eu-north-1".to_owned()));
         for (answer, error) in [
-            ("", "the answer is no HTTP"),
+            ("", "the response is not valid HTTP"),
             ("HTTP/1.1 404 Not Found\r\n\r\n", "HTTP 404"),
-            ("HTTP/1.1 200 OK\r\n\r\n{}", "the answer has no TaskARN"),
+            ("HTTP/1.1 200 OK\r\n\r\n{}", "the response has no TaskARN"),
             ("HTTP/1.1 200 OK\r\n\r\n{\"TaskARN\":\"arn:aws\"}", "the TaskARN arn:aws has no region"),
         ] {
             assert_eq!(ask(answer), Err(error.to_owned()));

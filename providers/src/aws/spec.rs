@@ -199,7 +199,7 @@ impl Query {
             None | Some("ec2") => Sought::Instances(Instances::read(&mut keys)?),
             Some("ecs") => Sought::Tasks(Tasks::read(&mut keys)?),
             Some(other) => {
-                let remedy = "is no service that has addresses: write service=ec2 or service=ecs";
+                let remedy = "is not a supported service: write service=ec2 or service=ecs";
                 return Err(keys.bad_value("service", other, remedy));
             }
         };
@@ -229,7 +229,7 @@ impl Tasks {
     fn read(keys: &mut Keys) -> Result<Self, SpecError> {
         leave_out(keys, ["states", "page_size"], "ec2")?;
         if addr_type(keys)? != AddrType::PrivateV4 {
-            return Err(keys.conflict("tasks are known by their private_v4 address: leave addr_type out"));
+            return Err(keys.conflict("ECS tasks always use their private_v4 address: leave addr_type out"));
         }
         let (tags, family) = (tags(keys)?, keys.take_optional("ecs_family"));
         if tags.is_empty() && family.is_none() {
@@ -276,7 +276,7 @@ fn states(keys: &mut Keys) -> Result<Vec<InstanceStateName>, SpecError> {
     for name in list.split(',').map(str::trim) {
         let state = InstanceStateName::try_parse(name).map_err(|_| {
             let known = InstanceStateName::values().join(", ");
-            keys.bad_value("states", name, format!("is no state of an instance: the states are {known}"))
+            keys.bad_value("states", name, format!("is not an instance state: the states are {known}"))
         })?;
         states.push(state);
     }
@@ -287,7 +287,7 @@ fn region(keys: &mut Keys) -> Result<Option<String>, SpecError> {
     let region = keys.take_optional("region");
     match &region {
         Some(text) if !is_region(text) => {
-            Err(keys.bad_value("region", text, "is no region: write one like us-east-1"))
+            Err(keys.bad_value("region", text, "is not a valid region: write one like us-east-1"))
         }
         _ => Ok(region),
     }
@@ -313,7 +313,7 @@ fn endpoint(keys: &mut Keys) -> Result<Option<String>, SpecError> {
     if is_good {
         Ok(Some(url))
     } else {
-        Err(keys.bad_value("endpoint", &url, "is no endpoint: write https://HOST[:PORT][/PATH] or http://…"))
+        Err(keys.bad_value("endpoint", &url, "is not a valid endpoint: write https://HOST[:PORT][/PATH] or http://…"))
     }
 }
 
@@ -329,12 +329,12 @@ fn credentials(keys: &mut Keys) -> Result<Credentials, SpecError> {
         (Some(profile), None, None, None) => return Ok(Credentials::Profile(profile)),
         (None, None, None, None) => return Ok(Credentials::Chain),
         (Some(_), ..) => {
-            "profile and access keys exclude each other: keep profile, or access_key_id and secret_access_key"
+            "profile and access keys are mutually exclusive: keep profile, or access_key_id and secret_access_key"
         }
-        (None, Some(_), None, _) => "access_key_id needs its other half: add secret_access_key",
-        (None, None, Some(_), _) => "secret_access_key needs its other half: add access_key_id",
+        (None, Some(_), None, _) => "access_key_id cannot be used alone: add secret_access_key",
+        (None, None, Some(_), _) => "secret_access_key cannot be used alone: add access_key_id",
         (None, None, None, Some(_)) => {
-            "session_token needs its keys: add access_key_id and secret_access_key"
+            "session_token needs access keys: add access_key_id and secret_access_key"
         }
     };
     Err(keys.conflict(problem))
@@ -346,7 +346,7 @@ fn addr_type(keys: &mut Keys) -> Result<AddrType, SpecError> {
     };
     AddrType::ALL.into_iter().find(|addr_type| addr_type.name() == name).ok_or_else(|| {
         let known = AddrType::ALL.map(AddrType::name).join(", ");
-        keys.bad_value("addr_type", &name, format!("is no kind of address: the kinds are {known}"))
+        keys.bad_value("addr_type", &name, format!("is not an address type: the types are {known}"))
     })
 }
 
@@ -356,7 +356,7 @@ fn page_size(keys: &mut Keys) -> Result<i32, SpecError> {
     };
     let size = text.parse().ok().filter(|size| (MIN_PAGE_SIZE..=MAX_PAGE_SIZE).contains(size));
     size.ok_or_else(|| {
-        let remedy = format!("is no page size of EC2: a number from {MIN_PAGE_SIZE} to {MAX_PAGE_SIZE}");
+        let remedy = format!("is not a valid EC2 page size: use a number from {MIN_PAGE_SIZE} to {MAX_PAGE_SIZE}");
         keys.bad_value("page_size", &text, remedy)
     })
 }

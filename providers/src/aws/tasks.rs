@@ -64,7 +64,7 @@ impl Poll<'_> {
         self.calls += 1;
         if self.calls > MAX_CALLS {
             let sentence =
-                format!("ECS gives page after page: stopped after {MAX_CALLS}, is the endpoint ECS?");
+                format!("ECS returned too many pages: stopped after {MAX_CALLS}; is the endpoint ECS?");
             return Err(Failure::new(FailureKind::Unavailable, &sentence));
         }
         Ok(())
@@ -130,7 +130,7 @@ impl Listing {
         let bare = tasks - instances.len().min(tasks);
         let warning = format!(
             "{bare} of {tasks} tasks have no address of their own: run them in the network mode awsvpc, or look for their \
-             instances by service=ec2"
+             instances with service=ec2"
         );
         let addrs = instances.keys().copied().collect();
         let warnings = (bare > 0).then_some(warning).into_iter().collect();

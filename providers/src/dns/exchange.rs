@@ -133,7 +133,7 @@ async fn exchange_on_stream(server: SocketAddr, question: &Question) -> io::Resu
     let length = stream.read_u16().await?;
     let mut bytes = vec![0; length.into()];
     stream.read_exact(&mut bytes).await?;
-    let stray = || io::Error::new(io::ErrorKind::InvalidData, "the answer belongs to another question");
+    let stray = || io::Error::new(io::ErrorKind::InvalidData, "the response does not match the query");
     question.read(&bytes).ok_or_else(stray)
 }
 

@@ -115,7 +115,7 @@ pub(crate) async fn service(servers: &Servers, name: &Name) -> Result<Found, Mis
     }
     found.warnings.sort();
     if !missing.is_empty() {
-        let problem = format!("{} targets were not answered for within {TARGETS_TIMEOUT:?}", missing.len());
+        let problem = format!("{} SRV targets were not resolved within {TARGETS_TIMEOUT:?}", missing.len());
         found.warnings.push(problem);
     }
     if found.addrs.is_empty() && !found.warnings.is_empty() {
@@ -188,7 +188,7 @@ async fn records(servers: &Servers, name: &Name, kind: RecordType) -> Result<Vec
             }
         }
     }
-    Err(Miss::Unknown(format!("{name} is an alias of an alias, and so on: more than {MAX_ALIASES} of them")))
+    Err(Miss::Unknown(format!("{name} has a CNAME chain of more than {MAX_ALIASES} aliases")))
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "one kind of record out of thirty")]

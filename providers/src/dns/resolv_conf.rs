@@ -52,7 +52,7 @@ impl ResolvConf {
         match read.unwrap_or_else(|error| Err(error.into())) {
             Ok(bytes) => Ok(Self::parse(&String::from_utf8_lossy(&bytes))),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Self::parse("")),
-            Err(e) => Err(format!("{PATH} cannot be read: {e}; mend it, or add resolver=HOST:PORT")),
+            Err(e) => Err(format!("{PATH} cannot be read: {e}; fix it, or add resolver=HOST:PORT")),
         }
     }
 

@@ -119,7 +119,7 @@ impl Servers {
             return Ok(answer);
         }
         let said = order.iter().enumerate().map(|(position, server)| {
-            let complaint = course.complaints.get(&position).map_or("is silent", String::as_str);
+            let complaint = course.complaints.get(&position).map_or("did not respond", String::as_str);
             format!("{} {complaint}", shown(server.addr))
         });
         Err(format!("no name server answers for {name}: {}", said.collect::<Vec<_>>().join(", ")))
@@ -201,7 +201,7 @@ impl Servers {
         }
         if message.metadata.truncation && self.transport == Transport::Udp {
             let whole = ask(Transport::Tcp, extension).await;
-            return whole.map_err(|e| format!("cuts its answer short and gives none by TCP ({e})"));
+            return whole.map_err(|e| format!("sent a truncated response and the TCP retry failed ({e})"));
         }
         Ok(message)
     }
@@ -223,9 +223,9 @@ impl Course {
             Ok(Verdict::Answer(answer)) => return Some(answer),
             Ok(Verdict::Empty) => {
                 self.any_empty = true;
-                "has nothing to say".to_owned()
+                "returned an empty response".to_owned()
             }
-            Ok(Verdict::Refusal(code)) => format!("says {}", code_name(code)),
+            Ok(Verdict::Refusal(code)) => format!("returned {}", code_name(code)),
             Err(complaint) => complaint,
         };
         self.complaints.insert(server, complaint);
@@ -244,7 +244,7 @@ impl Course {
             return Some(Answer::Absent(absence));
         }
         let only_empty = self.any_empty && self.awaited.is_empty();
-        let only_empty = only_empty && self.complaints.values().all(|said| said == "has nothing to say");
+        let only_empty = only_empty && self.complaints.values().all(|said| said == "returned an empty response");
         only_empty.then_some(Answer::Absent(Absence::Records))
     }
 }
@@ -252,9 +252,9 @@ impl Course {
 /// Describes an I/O error from querying a server.
 fn complaint(error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::ConnectionRefused {
-        return "is no name server: the port is closed".to_owned();
+        return "is not a name server: the port is closed".to_owned();
     }
-    format!("cannot be asked: {error}")
+    format!("cannot be queried: {error}")
 }
 
 /// Returns true if the response shows that the server did not understand the query (RFC 6891, 7).

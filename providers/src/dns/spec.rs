@@ -77,7 +77,7 @@ impl Records {
         }
         text.parse::<HostName>().map_err(|e| keys.bad_value("name", &text, e))?;
         let mut name =
-            Name::from_ascii(&text).map_err(|e| keys.bad_value("name", &text, format!("is no name: {e}")))?;
+            Name::from_ascii(&text).map_err(|e| keys.bad_value("name", &text, format!("is not a valid DNS name: {e}")))?;
         name.set_fqdn(true);
         let query = match keys.take_port()? {
             None if is_service(&text) => Query::Service(name),

@@ -25,7 +25,7 @@ impl fmt::Debug for Pair {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GrammarFault {
     /// A word is followed by another word or the end of the text, instead of `=`.
-    #[error("a word without `=`: write KEY=VALUE, and quote a value that has blanks in it: KEY=\"a b\"")]
+    #[error("a word without `=`: write KEY=VALUE, and quote a value that contains spaces: KEY=\"a b\"")]
     MissingEquals,
     /// An `=` with nothing before it.
     #[error("`=` without a key before it: write KEY=VALUE")]
@@ -63,7 +63,7 @@ pub enum GrammarFault {
     )]
     UnknownEscape,
     /// `\xNN` sequences that do not form valid UTF-8.
-    #[error("the escape sequences in this text do not make UTF-8: use \\uNNNN")]
+    #[error("the escape sequences in this text are not valid UTF-8: use \\uNNNN")]
     NotText,
 }
 

@@ -46,7 +46,7 @@ pub(super) fn identity(dir: &Path) -> Result<Option<Ids>, DataError> {
     let mut bytes = Vec::new();
     let file = File::open(&first).map_err(DataError::at(&first))?;
     file.take(BEGINNING).read_to_end(&mut bytes).map_err(DataError::at(&first))?;
-    let problem = || "it does not begin as a log of etcd's does".to_owned();
+    let problem = || "it does not start with a valid etcd WAL header".to_owned();
     ids(&bytes).map(Some).ok_or_else(|| DataError { path: first.clone(), problem: problem() })
 }
 

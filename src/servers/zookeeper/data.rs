@@ -46,7 +46,7 @@ pub(super) fn identity(dir: &Path) -> Result<Option<Identity>, DataError> {
     let id: u16 = id
         .trim()
         .parse()
-        .map_err(|_| DataError { path: file, problem: "it holds no number of a server".to_owned() })?;
+        .map_err(|_| DataError { path: file, problem: "it does not contain a valid server id".to_owned() })?;
     Ok(Some(Identity { group: String::new(), member: id.to_string() }))
 }
 

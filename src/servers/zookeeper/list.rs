@@ -106,7 +106,7 @@ impl List {
             let (name, at) = (endpoint.names.first().copied().unwrap_or_default(), endpoint.of(endpoints));
             at.map(|(_, address)| address).ok_or_else(|| {
                 format!(
-                    "the newcomer's agent announces no `{name}`: give it --endpoint {name}=:{}",
+                    "the joining agent advertises no `{name}` endpoint: run it with --endpoint {name}=:{}",
                     endpoint.port
                 )
             })
@@ -121,7 +121,7 @@ impl List {
         let clients = if is_for_one_host { clients.to_owned() } else { port(clients) };
         let place = place(&format!("{address}:{}", port(elections)));
         let place =
-            place.ok_or_else(|| format!("the newcomer's agent announces {address} and {elections}"))?;
+            place.ok_or_else(|| format!("the joining agent advertises an invalid address: {address} or {elections}"))?;
         // A client address in the line opens a plain port, which a TLS-only ensemble must not get.
         Ok(Server { id: number, places: vec![place], votes, clients: self.client_port.map(|_| clients) })
     }
@@ -145,7 +145,7 @@ impl Server {
         let before = self.places.first();
         let elections = before.map_or(0, |place| place.elections);
         let place =
-            place(&format!("{address}:{elections}")).ok_or_else(|| format!("{address} is no HOST:PORT"))?;
+            place(&format!("{address}:{elections}")).ok_or_else(|| format!("{address} is not a valid HOST:PORT"))?;
         let clients = self.clients.map(|clients| {
             let at = clients.parse::<Address>().ok().filter(|at| before.is_some_and(|it| it.host == at.host));
             at.and_then(|at| at.port).map_or(clients, |port| authority(&place.host, port.get()))
@@ -162,7 +162,7 @@ impl FromStr for List {
             let mut values = answer.lines().filter_map(|line| line.split_once('='));
             values.find(|(name, _)| *name == key).map(|(_, value)| value)
         };
-        let none = |key: &str| format!("it names no {key}");
+        let none = |key: &str| format!("the configuration has no valid {key}");
         let me = value("serverId").and_then(|id| id.parse().ok()).ok_or_else(|| none("serverId"))?;
         // The version is missing if the configuration has never been changed or adopted from other members.
         let version = value("version").map_or(Ok(0), |version| u64::from_str_radix(version, 16));
@@ -176,7 +176,7 @@ impl FromStr for List {
             client_port: value("clientPort").and_then(|port| port.parse().ok()),
             secure_client_port: value("secureClientPort").and_then(|port| port.parse().ok()),
         };
-        if list.servers.is_empty() { Err("it is no member of an ensemble".to_owned()) } else { Ok(list) }
+        if list.servers.is_empty() { Err("it is not a member of an ensemble".to_owned()) } else { Ok(list) }
     }
 }
 
@@ -197,7 +197,7 @@ impl FromStr for Server {
                 clients: clients.map(str::to_owned),
             })
         };
-        read().ok_or_else(|| format!("it lists {line:?}"))
+        read().ok_or_else(|| format!("invalid server line {line:?}"))
     }
 }
 
@@ -283,11 +283,11 @@ mod tests {
     #[test]
     fn what_is_no_list_is_none() {
         for (answer, error) in [
-            ("", "it names no serverId"),
-            ("serverId=1\nversion=0", "it is no member of an ensemble"),
-            ("serverId=1\nversion=x", "it names no version"),
-            ("serverId=1\nserver.1=a:1", "it lists \"server.1=a:1\""),
-            ("serverId=1\nserver.1=a:1:2;3\nserver.=", "it lists \"server.=\""),
+            ("", "the configuration has no valid serverId"),
+            ("serverId=1\nversion=0", "it is not a member of an ensemble"),
+            ("serverId=1\nversion=x", "the configuration has no valid version"),
+            ("serverId=1\nserver.1=a:1", "invalid server line \"server.1=a:1\""),
+            ("serverId=1\nserver.1=a:1:2;3\nserver.=", "invalid server line \"server.=\""),
         ] {
             assert_eq!(answer.parse::<List>().unwrap_err(), error);
         }

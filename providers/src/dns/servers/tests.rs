@@ -208,15 +208,16 @@ async fn when_nobody_has_records() {
         (vec![Silent, Code(NXDomain)], absent(Absence::Name)),
         (vec![Lame, NoData], absent(Absence::Records)),
         (vec![Lame, Lame], absent(Absence::Records)),
-        (vec![Lame, Silent], nobody("127.0.0.1:1 has nothing to say, 127.0.0.1:2 is silent")),
+        (vec![Lame, Silent], nobody("127.0.0.1:1 returned an empty response, 127.0.0.1:2 did not respond")),
         (
             vec![Code(Refused), Closed, Silent],
             nobody(
-                "127.0.0.1:1 says REFUSED, 127.0.0.1:2 is no name server: the port is closed, 127.0.0.1:3 is silent",
+                "127.0.0.1:1 returned REFUSED, 127.0.0.1:2 is not a name server: the port is closed, \
+                 127.0.0.1:3 did not respond",
             ),
         ),
         (vec![Code(BADVERS)], nobody("127.0.0.1:1 says BADVERS")),
-        (vec![Cut], nobody("127.0.0.1:1 cuts its answer short and gives none by TCP (connection refused)")),
+        (vec![Cut], nobody("127.0.0.1:1 sent a truncated response and the TCP retry failed (connection refused)")),
     ];
     let asked = join_all(rows.iter().map(|(plays, _)| ask(plays))).await;
     for ((plays, outcome), (answer, asked)) in rows.into_iter().zip(asked) {
