@@ -276,17 +276,18 @@ impl Council {
         };
         let refused = if !(view.may_wish)(from) {
             Some(refuse(
-                "without --encrypt-key-file wishes are taken from the agents of voters alone: say it at one of them",
+                "without --encrypt-key-file membership change requests are only accepted from the agents of voters: \
+                 run the command on one of them",
             ))
         } else if wish.node.len() > MOST_NAME {
             Some(refuse(
-                "the name is longer than any that a node has: name it as `chronik-agent members` does",
+                "the name is too long for a node name: use the name that `chronik-agent members` shows",
             ))
         } else {
             let ticket = wish.ticket.map(|id| self.tickets.remove(&id));
             let is_valid = |ticket: &Ticket| ticket.of == from && ticket.ends_at > now;
             let is_void = ticket.is_some_and(|ticket| !ticket.as_ref().is_some_and(is_valid));
-            is_void.then(|| refuse("the plan is too old to be carried out: ask for it once more"))
+            is_void.then(|| refuse("the plan has expired: ask for a new one"))
         };
         match refused {
             Some(outcome) => self.talk.push_back((from, Talk::Outcome(outcome))),

@@ -35,36 +35,36 @@ macro_rules! counters {
 
 counters! {
     /// UDP datagrams received.
-    datagrams_in: "Datagrams taken in.",
+    datagrams_in: "Datagrams received.",
     /// UDP datagrams sent.
     datagrams_out: "Datagrams sent.",
     /// Bytes received in UDP datagrams.
-    bytes_in: "Bytes in the datagrams taken in.",
+    bytes_in: "Bytes in the datagrams received.",
     /// Bytes sent in UDP datagrams.
     bytes_out: "Bytes in the datagrams sent.",
     /// TCP exchanges initiated by peers.
-    exchanges_in: "Exchanges over TCP that others began.",
+    exchanges_in: "TCP exchanges initiated by peers.",
     /// TCP exchanges initiated by this node.
-    exchanges_out: "Exchanges over TCP that this agent began.",
+    exchanges_out: "TCP exchanges initiated by this agent.",
     /// Packets and frames rejected because they were unrecognised, truncated or from another cluster.
     refused: "Packets and frames refused.",
     /// Rejected packets and frames that came from another cluster.
-    foreign: "Packets and frames of another cluster, among those refused.",
+    foreign: "Refused packets and frames that came from another cluster.",
     /// Rejected packets and frames that no key could decrypt, or that were unencrypted although encryption is required.
-    undecryptable: "Packets and frames that no key of this agent opens, among those refused.",
+    undecryptable: "Refused packets and frames that no gossip key of this agent could decrypt.",
     /// Datagrams dropped as possible replays: already seen, or from an unknown process that is not an active member.
-    replayed: "Datagrams that may have been sent before.",
+    replayed: "Datagrams dropped as possible replays.",
     /// TCP requests that were challenged to prove that they are not replays.
-    challenged: "Requests over TCP that were asked for a proof that they are of now.",
+    challenged: "TCP requests that were challenged to prove that they are not replays.",
     /// Messages that were truncated or not sent because the destination address had not yet been validated by a
     /// response.
-    withheld: "Messages that were cut or not sent, because nobody has answered from their address yet.",
+    withheld: "Messages that were truncated or not sent because the destination address had not yet responded.",
     /// Times that this node started a new generation because other members had declared it failed.
-    renewals: "Times this agent had to renew its identity.",
+    renewals: "Times this agent had to renew its identity after being declared failed.",
     /// Times that this process detected that it had been paused or starved of CPU.
     stalls: "Times the process was found paused or starved.",
     /// Suspicions that this node opened against other members.
-    suspicions: "Suspicions that this agent followed up.",
+    suspicions: "Times this agent suspected a member of having failed.",
     /// Stale entries in the membership view that only a full audit found. A value above 0 indicates a bug in the agent.
-    overlooked: "Members that were shown wrongly until the look at all of them; more than 0 is a defect.",
+    overlooked: "Stale member entries that only a full audit found; a value above 0 indicates a bug.",
 }

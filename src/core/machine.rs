@@ -393,7 +393,7 @@ impl Machine {
             Taken::Word(word) => self.bootstrap().hear_admittance(from, *word, now),
             Taken::Foreign => match self.bootstrap.open(from, bytes) {
                 Ok(message) => self.bootstrap().handle_message(from, &message, now),
-                Err(error) => tracing::debug!(%from, %error, "founding message refused"),
+                Err(error) => tracing::debug!(%from, %error, "bootstrap message refused"),
             },
         }
     }

@@ -62,10 +62,10 @@ impl Choice for MemberStatus {
 
     fn meaning(self) -> &'static str {
         match self {
-            Self::Alive => "Answers, or somebody who answers says so",
+            Self::Alive => "Responds to probes, directly or through another member",
             Self::Suspect => "Missed a probe and has not yet refuted it",
-            Self::Failed => "Did not answer through the whole suspicion: crashed, paused or unreachable",
-            Self::Left => "Said goodbye",
+            Self::Failed => "Did not respond before the suspicion timeout: crashed, paused or unreachable",
+            Self::Left => "Left gracefully",
         }
     }
 }

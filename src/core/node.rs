@@ -53,7 +53,7 @@ impl NodeId {
 
 /// The error returned when the nil UUID is used as a node id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the nil UUID is no node id")]
+#[error("the nil UUID is not a valid node id")]
 pub struct NilId;
 
 impl TryFrom<Uuid> for NodeId {
@@ -125,7 +125,7 @@ impl fmt::Display for Epoch {
 
 /// The error returned when a name, id or address fails validation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{value:?} is no {what}: {rule}")]
+#[error("{value:?} is not a valid {what}: {rule}")]
 pub struct InvalidName {
     /// The kind of value that was expected, such as "cluster name".
     pub what: &'static str,
@@ -205,7 +205,7 @@ name!(
     /// A node's human-readable name. It does not have to be unique.
     NodeName,
     "node name",
-    "1 to 128 bytes without control characters, marks of direction and characters that cannot be seen",
+    "1 to 128 bytes without control characters, bidirectional marks or invisible characters",
     |text| !text.is_empty() && text.len() <= 128 && text.chars().all(is_plain)
 );
 
@@ -213,7 +213,7 @@ name!(
     /// An operator's self-reported name.
     PersonName,
     "name of a person",
-    "1 to 64 bytes without control characters, marks of direction and characters that cannot be seen",
+    "1 to 64 bytes without control characters, bidirectional marks or invisible characters",
     |text| !text.is_empty() && text.len() <= 64 && text.chars().all(is_plain)
 );
 
@@ -262,7 +262,7 @@ pub fn check_endpoint(addr: &str) -> Result<(), InvalidName> {
     match addr.rsplit_once(':') {
         Some((host, port)) if is_host(host) && is_port(port) => Ok(()),
         _ => Err(InvalidName {
-            what: "address of an endpoint",
+            what: "endpoint address",
             value: addr.to_owned(),
             rule: "HOST:PORT, such as db1.example.com:5001, 10.0.0.1:5001 or [fd00::1]:5001",
         }),
@@ -278,9 +278,9 @@ pub fn check_tag_value(value: &str) -> Result<(), InvalidName> {
         return Ok(());
     }
     Err(InvalidName {
-        what: "value of a tag",
+        what: "tag value",
         value: value.to_owned(),
-        rule: "a text without control characters, marks of direction and characters that cannot be seen",
+        rule: "text without control characters, bidirectional marks or invisible characters",
     })
 }
 
@@ -312,7 +312,7 @@ impl Choice for Role {
 
     fn meaning(self) -> &'static str {
         match self {
-            Self::Server => "Stands beside a server: may bootstrap the cluster and vote in it",
+            Self::Server => "Runs as the sidecar of a server: may bootstrap the cluster and vote in it",
             Self::Observer => "Gossips and answers queries, but neither bootstraps nor votes",
         }
     }
@@ -348,7 +348,7 @@ mod tests {
         let error = "two words".parse::<ClusterName>().unwrap_err();
         assert_eq!(
             error.to_string(),
-            r#""two words" is no cluster name: 1 to 32 of the characters a-z A-Z 0-9 - _ ."#
+            r#""two words" is not a valid cluster name: 1 to 32 of the characters a-z A-Z 0-9 - _ ."#
         );
         assert!("".parse::<NodeName>().is_err() && "".parse::<ClusterName>().is_err());
         assert!(

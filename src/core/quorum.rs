@@ -121,7 +121,8 @@ impl Quorum {
             if quorum.status == QuorumStatus::Quorate && quorum.required > 1 {
                 quorum.status = QuorumStatus::Lost;
             }
-            quorum.reasons.push("this agent was paused or hears nobody: its picture is old".to_owned());
+            quorum.reasons.push("this agent was paused or cannot reach any peer: its view of the cluster is \
+                stale".to_owned());
         }
         let differing = |reason: &&Reason| matches!(reason, Reason::VotersDiffer { .. });
         if let Some(reason) = founding.remarks.iter().find(differing) {
@@ -163,9 +164,9 @@ impl Quorum {
                     starting +=
                         usize::from(!cluster.established && member.status.is_active() && !is_silent(member));
                     let what = if is_silent(member) {
-                        "has not been heard from of late"
+                        "has not been heard from recently"
                     } else if member.status.is_active() {
-                        "has a server that is silent"
+                        "has an unresponsive server"
                     } else {
                         "is gone"
                     };
@@ -180,7 +181,7 @@ impl Quorum {
                 None => {
                     let name = voter.to_string();
                     reasons.push(format!(
-                        "voter {name} is no member: not seen since this agent started, or forgotten"
+                        "voter {name} is not a known member: not seen since this agent started, or forgotten"
                     ));
                     missing.push(Missing { id: voter.id, name, status: None, since: None });
                 }
@@ -241,10 +242,11 @@ impl Quorum {
             })
             .collect();
         let reason = match expect {
-            None => "no cluster is founded yet, and none will be from here: --bootstrap-expect is not set"
+            None => "no cluster has been bootstrapped yet, and this agent will not bootstrap one: --bootstrap-expect \
+                is not set"
                 .to_owned(),
             Some(_) if alive >= voters => {
-                format!("{alive} of {voters} expected servers are alive; no cluster is founded yet")
+                format!("{alive} of {voters} expected servers are alive; no cluster has been bootstrapped yet")
             }
             Some(_) => format!("waiting for servers: {alive} of {voters} expected are alive"),
         };

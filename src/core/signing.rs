@@ -175,7 +175,7 @@ pub struct Seal {
 
 /// The error returned when a signature does not match the statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the signature is not of this statement")]
+#[error("the signature does not match the statement")]
 pub struct Forged;
 
 impl Seal {

@@ -100,19 +100,19 @@ pub enum Refused {
     #[error("agent {0} is not alive: start it first")]
     NotAlive(String),
     /// The agent is leaving the cluster permanently.
-    #[error("agent {0} leaves for good: start it again first")]
+    #[error("agent {0} is leaving permanently: restart it first")]
     Leaves(String),
     /// The agent is an observer.
-    #[error("agent {0} is an observer, which stands beside no server: start it with --role server")]
+    #[error("agent {0} is an observer, which has no local server: start it with --role server")]
     Observer(String),
     /// The server cluster has no such member.
-    #[error("member {0} is not on the server's list: see `chronik-agent voters`")]
+    #[error("member {0} is not in the cluster's member list: see `chronik-agent voters`")]
     NotListed(ServerId),
     /// The member to replace is not a voter.
-    #[error("{0} has no vote to replace: remove it with `chronik-agent voters remove {0}`")]
+    #[error("{0} is not a voter, so it cannot be replaced: remove it with `chronik-agent voters remove {0}`")]
     NoVoter(Named),
     /// No empty server is waiting to replace the voter.
-    #[error("no blank server waits to take the place of {0}: start one with its agent, {hint}", hint = hint(.1))]
+    #[error("no new server without data is waiting to replace {0}: start one with its agent, {hint}", hint = hint(.1))]
     NoNewcomer(Named, HasGroupKey),
     /// The change would cost the quorum, or is blocked, for the given reason.
     #[error("{0}")]
@@ -124,17 +124,17 @@ pub enum Refused {
 pub struct HasGroupKey(pub bool);
 
 fn hint(key: &HasGroupKey) -> &'static str {
-    if key.0 { "then ask again" } else { "then say `chronik-agent voters add NODE`" }
+    if key.0 { "then retry" } else { "then run `chronik-agent voters add NODE`" }
 }
 
 impl fmt::Display for Then {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Starts(name) => write!(f, "start the server of {name}"),
-            Self::Votes(name) => write!(f, "give {name} a vote once it has caught up"),
-            Self::Admitted(name) => write!(f, "admit {name} with a vote"),
+            Self::Votes(name) => write!(f, "promote {name} to voter once it has caught up"),
+            Self::Admitted(name) => write!(f, "admit {name} as a voter"),
             Self::Swapped { voter, learner } => {
-                write!(f, "remove {voter} and give {learner} its vote once that has caught up")
+                write!(f, "remove {voter} and promote {learner} once it has caught up")
             }
         }
     }
@@ -144,18 +144,18 @@ impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Spare { before, after } => {
-                write!(f, "the list bears {before} more failures now, and {after} after this step")
+                write!(f, "the cluster tolerates {before} more failures now, and {after} after this step")
             }
             Self::Even { voters } => {
-                write!(f, "{voters} voters bear no more failures than {}", voters.saturating_sub(1))
+                write!(f, "{voters} voters tolerate no more failures than {}", voters.saturating_sub(1))
             }
-            Self::Beyond { most } => write!(f, "--voters keeps {most}, and this is one more"),
+            Self::Beyond { most } => write!(f, "this exceeds the --voters target of {most}"),
             Self::NoQuorumUntilUp(name) => {
                 write!(f, "from this step until the server of {name} runs, the cluster has no quorum")
             }
-            Self::VoteAfter(wait) => write!(f, "it gets no vote before that ends: {}", wait.sentence()),
+            Self::VoteAfter(wait) => write!(f, "it cannot be promoted until this is resolved: {}", wait.sentence()),
             Self::AddAfterwards(name) => {
-                write!(f, "no group key is set, so say `chronik-agent voters add {name}` after this step")
+                write!(f, "no gossip key is set, so run `chronik-agent voters add {name}` after this step")
             }
         }
     }

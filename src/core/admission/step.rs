@@ -93,17 +93,17 @@ impl fmt::Display for Newcomer {
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::AdmitLearner(newcomer) => write!(f, "admit {newcomer} without a vote"),
-            Self::AdmitVoter(newcomer) => write!(f, "admit {newcomer} with a vote"),
-            Self::Promote(learner) => write!(f, "give {learner} a vote"),
+            Self::AdmitLearner(newcomer) => write!(f, "admit {newcomer} as a learner"),
+            Self::AdmitVoter(newcomer) => write!(f, "admit {newcomer} as a voter"),
+            Self::Promote(learner) => write!(f, "promote {learner} to voter"),
             Self::Remove(member, Removal::NotUp) => {
-                write!(f, "remove {member} again, which was admitted and is not up")
+                write!(f, "remove {member}, which was admitted but is not running")
             }
             Self::Remove(member, Removal::Gone) => write!(f, "remove {member}, which is gone"),
-            Self::Remove(member, Removal::Leaves) => write!(f, "remove {member}, which leaves for good"),
+            Self::Remove(member, Removal::Leaves) => write!(f, "remove {member}, which is leaving permanently"),
             Self::Remove(member, Removal::Asked) => write!(f, "remove {member}"),
             Self::RemoveAndPromote { voter, learner } => {
-                write!(f, "remove {voter} and give {learner} its vote, in one change")
+                write!(f, "remove {voter} and promote {learner}, in one change")
             }
             Self::UpdateAddress { member, address } => {
                 write!(f, "change the address of {member} to {address}")

@@ -73,7 +73,7 @@ fn with_learners_a_newcomer_runs_first_and_then_votes() {
     add(&mut look, 3, false, Seen::Up);
     assert_eq!((step(&look, 0).as_str(), waits(&look)), ("", vec![("d".to_owned(), "catching_up")]));
     member_mut(&mut look, 3).seen = Seen::CaughtUp;
-    assert_eq!(step(&look, 0), "give d a vote");
+    assert_eq!(step(&look, 0), "promote d to voter");
     down(&mut look, 0, false);
     assert_eq!((step(&look, 0).as_str(), waits(&look)), ("", vec![("d".to_owned(), "voter_down")]));
     down(&mut look, 0, true);
@@ -83,7 +83,7 @@ fn with_learners_a_newcomer_runs_first_and_then_votes() {
 #[test]
 fn a_gone_voter_is_replaced_by_a_learner_in_two_changes_or_one() {
     for (kind, told) in
-        [(ETCD, "remove a, which is gone"), (ZOOKEEPER, "remove a and give d its vote, in one change")]
+        [(ETCD, "remove a, which is gone"), (ZOOKEEPER, "remove a and promote d, in one change")]
     {
         let mut look = look(kind, 3, 0);
         add(&mut look, 3, false, Seen::CaughtUp);
@@ -114,7 +114,7 @@ fn an_odd_list_keeps_a_gone_voter_until_a_newcomer_is_ready_and_an_even_one_does
     assert_eq!(waits(&without), [("d".to_owned(), "voter_to_replace")]);
     assert_eq!(step(&without, 10), "remove a, which is gone");
     without.list.members.remove(&member(0));
-    assert_eq!(step(&without, 0), "admit d with a vote");
+    assert_eq!(step(&without, 0), "admit d as a voter");
 }
 
 /// etcd 3.4.23 was observed to reject a new learner while any voter is disconnected, with or without a gossip
@@ -127,8 +127,8 @@ fn a_server_that_takes_no_learner_beside_the_dead_has_these_removed_first() {
     assert!(ask(&look, &Ask::Add(id(3))).starts_with("refused: voter a is down"), "{look:?}");
     assert_eq!(
         ask(&look, &Ask::Replace(member(0))),
-        "first remove a, then start the server of d, then give d a vote once it has caught up; \
-         2 voters bear no more failures than 1"
+        "first remove a, then start the server of d, then promote d to voter once it has caught up; 2 voters tolerate \
+         no more failures than 1"
     );
     down(&mut look, 0, true);
     assert_eq!(waits(&look), [("d".to_owned(), "voter_to_replace")]);
@@ -172,7 +172,7 @@ fn an_admitted_one_has_two_minutes_whatever_its_agent_says_meanwhile() {
     let mut waiting = look(CHRONIK, 3, 0);
     waiting.list.members.insert(member(3), listed(3, true, Seen::Down));
     waiting.agents.insert(id(3), agent(3, Beside::Waiting));
-    let told = "remove d again, which was admitted and is not up";
+    let told = "remove d, which was admitted but is not running";
     assert_eq!((step(&waiting, 1).as_str(), step(&waiting, 2).as_str()), ("", told));
     let mut begun = waiting.clone();
     agent_mut(&mut begun, 3).server = Beside::Begun;
@@ -206,9 +206,9 @@ fn a_learner_that_is_away_for_two_minutes_makes_room() {
     look.settings.voters = None;
     down(&mut look, 4, true);
     assert_eq!(waits(&look), [code("d", "learner_first")]);
-    assert_eq!(step(&look, 2), "remove e again, which was admitted and is not up");
+    assert_eq!(step(&look, 2), "remove e, which was admitted but is not running");
     look.list.kind = Kind { learner_room: 2, ..ETCD };
-    assert_eq!(step(&look, 0), "admit d without a vote");
+    assert_eq!(step(&look, 0), "admit d as a learner");
 }
 
 #[test]
@@ -288,12 +288,12 @@ fn voters_leave_one_after_the_other_and_never_the_last() {
     let mut look = look(ETCD, 3, 0);
     (0..3).for_each(|server| agent_mut(&mut look, server).is_leaving = true);
     let code = |name: &str, code| (name.to_owned(), code);
-    assert_eq!(step(&look, 0), "remove a, which leaves for good");
+    assert_eq!(step(&look, 0), "remove a, which is leaving permanently");
     assert_eq!(waits(&look), [code("b", "in_line"), code("c", "in_line")]);
     down(&mut look, 2, false);
     assert_eq!(
         (step(&look, 0).as_str(), waits(&look)[0].1),
-        ("remove c, which leaves for good", "voter_down")
+        ("remove c, which is leaving permanently", "voter_down")
     );
     look.list.members.remove(&member(2));
     look.list.members.remove(&member(0));
@@ -328,18 +328,18 @@ fn numbers_are_given_by_the_admission_and_kept_before_a_removal() {
     assert_eq!((step(&look, 0).as_str(), waits(&look)), ("", vec![("d".to_owned(), "number_unknown")]));
     look.numbers = answers(&[(0, 6), (1, 3)]);
     let outlook = after_minutes(&look, 0);
-    assert_eq!(outlook.step.unwrap().change.to_string(), "admit d as number 7 with a vote");
+    assert_eq!(outlook.step.unwrap().change.to_string(), "admit d as number 7 as a voter");
     look.agents.remove(&id(3));
     agent_mut(&mut look, 1).is_leaving = true;
     let wait = after_minutes(&look, 0).waits.remove(&id(1)).unwrap();
     assert_eq!(wait, Wait::NumberNotKept { number: 6, have: 1, need: 2, without: [id(2)].into() });
     look.numbers = answers(&[(0, 6), (2, 6)]);
-    assert_eq!(step(&look, 0), "remove b, which leaves for good");
+    assert_eq!(step(&look, 0), "remove b, which is leaving permanently");
     look.numbers = answers(&[(0, u16::MAX), (1, 3)]);
     assert_eq!(
         ask(&look, &Ask::Remove(member(0))),
-        "refused: 0 of 2 voters that stay have number 65535 on disk as given: \
-         nothing to do, they are being told; start those that are not alive"
+        "refused: 0 of 2 remaining voters have saved server number 65535 as assigned: nothing to do, they are being \
+         notified; start those that are not alive"
     );
 }
 
@@ -352,25 +352,24 @@ fn a_plan_says_what_it_will_do_first() {
     };
     assert_eq!(
         ask(&keyless(ETCD, 3), &Ask::Add(id(3))),
-        "first admit d without a vote, then start the server of d, then give d a vote once it has caught up; \
-         4 voters bear no more failures than 3"
+        "first admit d as a learner, then start the server of d, then promote d to voter once it has caught up; 4 \
+         voters tolerate no more failures than 3"
     );
     assert_eq!(
         ask(&keyless(CHRONIK, 1), &Ask::Add(id(1))),
-        "first admit b with a vote, then start the server of b; 2 voters bear no more failures than 1; \
-         --voters keeps 1, and this is one more; from this step until the server of b runs, the cluster has no quorum"
+        "first admit b as a voter, then start the server of b; 2 voters tolerate no more failures than 1; this \
+         exceeds the --voters target of 1; from this step until the server of b runs, the cluster has no quorum"
     );
     assert_eq!(ask(&keyless(ETCD, 3), &Ask::Add(id(0))), "done");
     assert_eq!(
         ask(&look(ETCD, 3, 0), &Ask::Remove(member(0))),
-        "first remove a; the list bears 1 more failures now, and 0 after this step; \
-         2 voters bear no more failures than 1"
+        "first remove a; the cluster tolerates 1 more failures now, and 0 after this step; 2 voters tolerate no more \
+         failures than 1"
     );
     assert_eq!(ask(&look(ETCD, 3, 0), &Ask::Remove(member(5))), "done");
     assert_eq!(
         ask(&look(ETCD, 3, 1), &Ask::Replace(member(0))),
-        "first admit d without a vote, then start the server of d, \
-         then remove a and give d its vote once that has caught up"
+        "first admit d as a learner, then start the server of d, then remove a and promote d once it has caught up"
     );
 }
 
@@ -382,13 +381,12 @@ fn a_replacement_takes_a_learner_a_joiner_or_the_same_server_anew() {
     let replaced = ask(&ready, &Ask::Replace(member(0)));
     assert_eq!(
         replaced,
-        "first remove a, then give d a vote once it has caught up; 2 voters bear no more failures than 1"
+        "first remove a, then promote d to voter once it has caught up; 2 voters tolerate no more failures than 1"
     );
     ready.list.kind = ZOOKEEPER;
     assert_eq!(
         ask(&ready, &Ask::Replace(member(0))),
-        "first remove a and give d its vote, in one change; \
-         the list bears 0 more failures now, and 1 after this step"
+        "first remove a and promote d, in one change; the cluster tolerates 0 more failures now, and 1 after this step"
     );
     member_mut(&mut ready, 3).seen = Seen::Up;
     assert_eq!(ask(&ready, &Ask::Replace(member(0))), "catching_up");
@@ -398,23 +396,21 @@ fn a_replacement_takes_a_learner_a_joiner_or_the_same_server_anew() {
     lost.settings.has_group_key = false;
     assert_eq!(
         ask(&lost, &Ask::Replace(member(0))),
-        "first remove a, then start the server of a, then give a a vote once it has caught up; \
-         2 voters bear no more failures than 1; \
-         no group key is set, so say `chronik-agent voters add a` after this step"
+        "first remove a, then start the server of a, then promote a to voter once it has caught up; 2 voters tolerate \
+         no more failures than 1; no gossip key is set, so run `chronik-agent voters add a` after this step"
     );
     let mut without = look(CHRONIK, 3, 1);
     down(&mut without, 0, true);
     assert_eq!(
         ask(&without, &Ask::Replace(member(0))),
-        "first remove a, then admit d with a vote, then start the server of d; \
-         2 voters bear no more failures than 1"
+        "first remove a, then admit d as a voter, then start the server of d; 2 voters tolerate no more failures than 1"
     );
 }
 
 #[test]
 fn a_refusal_says_why_and_what_to_do() {
-    let down_voter = "voter b is down, and meanwhile an odd list bears neither a voter more nor one less: \
-                      start b, or replace it with `chronik-agent voters replace b`";
+    let down_voter = "voter b is down, and with an odd number of voters none can be safely added or removed \
+        meanwhile: start b, or replace it with `chronik-agent voters replace b`";
     let mut one_down = look(CHRONIK, 3, 1);
     down(&mut one_down, 1, false);
     assert_eq!(ask(&one_down, &Ask::Add(id(3))), format!("refused: {down_voter}"));
@@ -422,20 +418,20 @@ fn a_refusal_says_why_and_what_to_do() {
     assert!(ask(&one_down, &Ask::Remove(member(1))).starts_with("first remove b"));
     let mut lost = one_down.clone();
     down(&mut lost, 0, false);
-    let too_few = "refused: 1 of 3 voters are up, too few to change the list: \
-                   start the others; if they are lost for good, `chronik-agent voters recover`";
+    let too_few = "refused: 1 of 3 voters are up, too few to change the membership: start the others; if they are \
+        permanently lost, run `chronik-agent voters recover`";
     for wish in [Ask::Add(id(3)), Ask::Remove(member(0)), Ask::Replace(member(0))] {
         assert_eq!(ask(&lost, &wish), too_few);
     }
     assert_eq!(
         ask(&look(ETCD, 1, 0), &Ask::Remove(member(0))),
-        "refused: it is the last voter: add another first, or stop it without --for-good"
+        "refused: it is the last voter: add another voter first, or stop it without --for-good"
     );
     assert_eq!(
         ask(&look(ETCD, 3, 0), &Ask::Replace(member(0))),
-        "refused: no blank server waits to take the place of a: start one with its agent, then ask again"
+        "refused: no new server without data is waiting to replace a: start one with its agent, then retry"
     );
-    assert!(ask(&look(ETCD, 3, 0), &Ask::Replace(member(5))).starts_with("refused: member f is not on"));
+    assert!(ask(&look(ETCD, 3, 0), &Ask::Replace(member(5))).starts_with("refused: member f is not in"));
     assert!(ask(&look(ETCD, 3, 0), &Ask::Add(id(5))).starts_with("refused: no agent "));
     let refused = |change: fn(&mut Agent)| {
         let mut look = look(ETCD, 3, 1);
@@ -444,12 +440,12 @@ fn a_refusal_says_why_and_what_to_do() {
     };
     assert!(refused(|agent| agent.role = Role::Observer).starts_with("refused: agent d is an observer"));
     assert!(refused(|agent| agent.life = Life::AwayForAll(Away::Left)).contains("d is not alive"));
-    assert!(refused(|agent| agent.is_leaving = true).contains("d leaves for good"));
+    assert!(refused(|agent| agent.is_leaving = true).contains("d is leaving permanently"));
     assert!(refused(|agent| agent.is_proven = false).contains("has not proven"));
     assert!(refused(|agent| agent.server = Beside::Begun).contains("empty its data directory"));
     let mut learner = look(ETCD, 3, 0);
     add(&mut learner, 3, false, Seen::CaughtUp);
-    assert!(ask(&learner, &Ask::Replace(member(3))).starts_with("refused: d has no vote to replace"));
+    assert!(ask(&learner, &Ask::Replace(member(3))).starts_with("refused: d is not a voter, so it cannot be replaced"));
 }
 
 #[test]

@@ -21,8 +21,8 @@ impl VoterCount {
     pub fn warning(self) -> Option<String> {
         (self.0 > WITHOUT_A_WARNING).then(|| {
             format!(
-                "--voters {self}: each voter slows down every write, and {WITHOUT_A_WARNING} bear the loss of three; \
-                 --voters {WITHOUT_A_WARNING} lets the others run without a vote"
+                "--voters {self}: each voter slows down every write, and {WITHOUT_A_WARNING} already tolerate the \
+                 loss of three; --voters {WITHOUT_A_WARNING} lets the others run without a vote"
             )
         })
     }
@@ -38,10 +38,11 @@ impl fmt::Display for VoterCount {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidVoterCount {
     /// The value is zero.
-    #[error("--voters 0 keeps no voter: give an odd number, or leave it out")]
+    #[error("--voters 0 would leave no voters: give an odd number, or leave it out")]
     Zero,
     /// The value is even.
-    #[error("--voters {0} is even and bears no more failures than {below}: give --voters {below}{above}", below = .0 - 1, above = or_above(*.0))]
+    #[error("--voters {0} is even and tolerates no more failures than {below}: give --voters \
+        {below}{above}", below = .0 - 1, above = or_above(*.0))]
     Even(u16),
 }
 
@@ -79,11 +80,11 @@ mod tests {
         let error = VoterCount::try_from(4).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "--voters 4 is even and bears no more failures than 3: give --voters 3 or --voters 5"
+            "--voters 4 is even and tolerates no more failures than 3: give --voters 3 or --voters 5"
         );
-        let advice = "is even and bears no more failures than 3: give --voters 3 or --voters 5";
+        let advice = "is even and tolerates no more failures than 3: give --voters 3 or --voters 5";
         assert_eq!(error.advice(), advice);
-        assert_eq!(InvalidVoterCount::Zero.advice(), "keeps no voter: give an odd number, or leave it out");
+        assert_eq!(InvalidVoterCount::Zero.advice(), "would leave no voters: give an odd number, or leave it out");
         assert_eq!(VoterCount::try_from(0), Err(InvalidVoterCount::Zero));
         assert_eq!(VoterCount::try_from(5).map(VoterCount::get), Ok(5));
     }

@@ -121,32 +121,36 @@ impl Wait {
         match self {
             Self::VoterToReplace { voter, .. } => format!("voter {voter} is gone and not replaced yet"),
             Self::VoterDown { voter } => {
-                format!("voter {voter} is down, and meanwhile an odd list bears neither a voter more nor one less")
+                format!("voter {voter} is down, and with an odd number of voters none can be safely added or removed \
+                    meanwhile")
             }
-            Self::EnoughVoters { voters, most } => format!("there are {voters} voters, and {most} are kept"),
-            Self::RemovedVoter => "the server holds data and is not on the cluster's list".to_owned(),
-            Self::ServerUnknown => "nobody has said whether the server holds data".to_owned(),
-            Self::NoGroupKey => "without --encrypt-key-file no server is admitted by itself".to_owned(),
-            Self::NotProven => "its agent has not proven that it has the group key".to_owned(),
+            Self::EnoughVoters { voters, most } => format!("the cluster already has {voters} voters, and the target \
+                is {most}"),
+            Self::RemovedVoter => "the server holds data but is not in the cluster's member list".to_owned(),
+            Self::ServerUnknown => "the server has not reported whether it holds data".to_owned(),
+            Self::NoGroupKey => "without --encrypt-key-file no server is admitted automatically".to_owned(),
+            Self::NotProven => "its agent has not proven that it has the gossip key".to_owned(),
             Self::QuorumLost { up, voters } => {
-                format!("{up} of {voters} voters are up, too few to change the list")
+                format!("{up} of {voters} voters are up, too few to change the membership")
             }
-            Self::LearnerFirst { learner } => format!("{learner} is catching up without a vote, and there is room for no other"),
-            Self::AddressListed { member } => format!("member {member} on the list has the same address"),
-            Self::CatchingUp => "it runs without a vote and has not caught up".to_owned(),
-            Self::NotUpYet { member, .. } => format!("{member} was admitted and is not up"),
+            Self::LearnerFirst { learner } => format!("{learner} is catching up as a learner, and no other learner \
+                can be added meanwhile"),
+            Self::AddressListed { member } => format!("existing member {member} has the same address"),
+            Self::CatchingUp => "it is a learner and has not caught up".to_owned(),
+            Self::NotUpYet { member, .. } => format!("{member} was admitted but is not running"),
             Self::SingleVoter => {
-                "the cluster has one voter, which could do nothing from the admission of a second until that runs".to_owned()
+                "the cluster has one voter, so admitting a second would leave it without quorum until that server \
+                 runs".to_owned()
             }
             Self::LastVoter => "it is the last voter".to_owned(),
-            Self::InLine => "another change of the list comes first".to_owned(),
+            Self::InLine => "another membership change must finish first".to_owned(),
             Self::NumberUnknown { answered, need } => {
-                format!("{answered} of {need} voters' agents have said which numbers were given")
+                format!("{answered} of {need} voters' agents have reported which server numbers are already assigned")
             }
             Self::NumberNotKept { number, have, need, .. } => {
-                format!("{have} of {need} voters that stay have number {number} on disk as given")
+                format!("{have} of {need} remaining voters have saved server number {number} as assigned")
             }
-            Self::NumbersSpent => "the highest number there is was given".to_owned(),
+            Self::NumbersSpent => "the highest possible server number has been assigned".to_owned(),
         }
     }
 
@@ -165,51 +169,53 @@ impl Wait {
     pub fn remedy(&self) -> String {
         match self {
             Self::VoterToReplace { voter, left: Some(left) } if left.is_zero() => format!(
-                "it is replaced as soon as a majority of the others is up and a newcomer is ready; start {voter} if it is to stay"
+                "it is replaced as soon as a majority of the others is up and a new server is ready; start {voter} if \
+                 it is to stay"
             ),
             Self::VoterToReplace { voter, left: Some(left) } => {
-                format!("start {voter} if it is to stay; else it is replaced in {} s", left.as_secs())
+                format!("start {voter} if it is to stay; otherwise it is replaced in {} s", left.as_secs())
             }
             Self::VoterToReplace { voter, left: None } | Self::VoterDown { voter } => {
                 format!("start {voter}, or replace it with `chronik-agent voters replace {voter}`")
             }
-            Self::EnoughVoters { .. } => "nothing to do; --voters keeps more, or fewer".to_owned(),
-            Self::RemovedVoter => "empty its data directory, then it joins as a new one".to_owned(),
+            Self::EnoughVoters { .. } => "nothing to do; --voters sets the target number of voters".to_owned(),
+            Self::RemovedVoter => "empty its data directory, then it joins as a new member".to_owned(),
             Self::ServerUnknown => {
-                "start it through `chronik-agent exec`, or attest it with PUT /v1/server before it asks"
+                "start it through `chronik-agent exec`, or report its state with PUT /v1/server before requesting a \
+                 decision"
                     .to_owned()
             }
             Self::NoGroupKey => {
                 "set one on every agent, or admit this one with `chronik-agent voters add NODE`".to_owned()
             }
-            Self::NotProven => "give it the key of the others with --encrypt-key-file".to_owned(),
+            Self::NotProven => "give it the cluster's gossip key with --encrypt-key-file".to_owned(),
             Self::QuorumLost { .. } => {
-                "start the others; if they are lost for good, `chronik-agent voters recover`".to_owned()
+                "start the others; if they are permanently lost, run `chronik-agent voters recover`".to_owned()
             }
             Self::LearnerFirst { .. } | Self::CatchingUp => {
-                "nothing to do; see the server's log if this lasts".to_owned()
+                "nothing to do; see the server's log if this persists".to_owned()
             }
             Self::AddressListed { member } => {
                 format!(
-                    "replace that with `chronik-agent voters replace {member}`, or announce another address"
+                    "replace that member with `chronik-agent voters replace {member}`, or advertise another address"
                 )
             }
             Self::NotUpYet { member, left: Some(left) } => {
-                format!("start {member}; else it is removed again in {} s", left.as_secs())
+                format!("start {member}; otherwise it is removed again in {} s", left.as_secs())
             }
             Self::NotUpYet { member, left: None } => {
                 format!("start {member}, or remove it with `chronik-agent voters remove {member}`")
             }
             Self::SingleVoter => {
-                "say `chronik-agent voters add NODE`, and start the server at once".to_owned()
+                "run `chronik-agent voters add NODE`, and start the server immediately".to_owned()
             }
-            Self::LastVoter => "add another first, or stop it without --for-good".to_owned(),
+            Self::LastVoter => "add another voter first, or stop it without --for-good".to_owned(),
             Self::InLine => "nothing to do".to_owned(),
             Self::NumberUnknown { .. } => "start the agents of the other voters".to_owned(),
             Self::NumberNotKept { .. } => {
-                "nothing to do, they are being told; start those that are not alive".to_owned()
+                "nothing to do, they are being notified; start those that are not alive".to_owned()
             }
-            Self::NumbersSpent => "found the cluster anew: no server can be added to this one".to_owned(),
+            Self::NumbersSpent => "bootstrap a new cluster: no server can be added to this one".to_owned(),
         }
     }
 }

@@ -65,13 +65,14 @@ struct Claimed {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unproven {
     /// There are no acceptances.
-    #[error("nobody has signed that he accepted it")]
+    #[error("it has no signed acceptances")]
     Nobody,
     /// The acceptances are not all for this configuration, with the same ballot and settings.
-    #[error("its acceptances are not all of one ballot, on the same terms, of this very founding")]
+    #[error("its acceptances are not all for the same ballot, bootstrap settings and initial configuration")]
     Mixed,
     /// The configuration does not match its id or its bootstrap settings.
-    #[error("its id is not the digest of it, or it does not fit the terms on which it was accepted")]
+    #[error("its id does not match its digest, or it does not match the bootstrap settings under which it was \
+        accepted")]
     NotGenuine,
     /// Too few eligible servers accepted the configuration. The fields are the actual and the required number.
     #[error("too few servers have accepted it: {0} of {1}")]

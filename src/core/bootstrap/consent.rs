@@ -38,14 +38,15 @@ impl fmt::Display for Consent {
             Self::Accepted => f.write_str("has accepted"),
             Self::Unnamed(clusters) => {
                 let clusters = Listing(clusters.iter().copied().collect());
-                write!(f, "knows cluster {clusters}, which this override does not end")
+                write!(f, "knows cluster {clusters}, which this override does not replace")
             }
-            Self::Established(cluster) => write!(f, "knows that the group of cluster {cluster} exists"),
-            Self::Doubted => f.write_str("votes no more until it is reset"),
+            Self::Established(cluster) => write!(f, "knows that cluster {cluster} is already established"),
+            Self::Doubted => f.write_str("cannot vote until it is reset"),
             Self::Unsaid => f.write_str(
-                "takes no operator's word from others without --encrypt-key-file: say the same at its own agent",
+                "does not accept operator commands from other agents without --encrypt-key-file: run the same command \
+                 on its own agent",
             ),
-            Self::Begun => f.write_str("has a server that has begun, or holds data, or was told to begin"),
+            Self::Begun => f.write_str("has a server that has been started, holds data, or was told to start"),
         }
     }
 }

@@ -75,7 +75,7 @@ impl<'b, C> Decode<'b, C> for Counted {
                 .ok_or_else(|| minicbor::decode::Error::message("a list without a length, or too long"))
         };
         if d.array()? != Some(2) {
-            return Err(minicbor::decode::Error::message("no pair of ids and addresses"));
+            return Err(minicbor::decode::Error::message("not a pair of ids and addresses"));
         }
         let mut counted = Self::default();
         for _ in 0..bounded(d.map()?)? {

@@ -54,15 +54,16 @@ pub struct LastLife {
 pub enum ForgetRefused {
     /// The node is alive.
     #[error(
-        "{0} is alive: stop its agent first, with `chronik-agent leave` beside it, and then say it again"
+        "{0} is alive: stop its agent first, with `chronik-agent leave` on its host, and then retry"
     )]
     Alive(String),
     /// The node is this agent.
     #[error(
-        "{0} is this agent, which lives: to take it out, type `chronik-agent leave`, and forget it on another one"
+        "{0} is this agent, which is running: to remove it, run `chronik-agent leave`, and then forget it on another \
+         agent"
     )]
     Myself(NodeId),
     /// The node is unknown.
-    #[error("no node {0} is known here: `chronik-agent members` lists those that are")]
+    #[error("no node {0} is known here: `chronik-agent members` lists the known nodes")]
     Unknown(NodeId),
 }

@@ -84,7 +84,7 @@ impl Knowledge {
         for (id, retirement) in &theirs.retired {
             let is_theirs = retirement.cluster() == name && retirement.id == *id;
             if *id != me && is_theirs && self.wants_retirement(*id) {
-                tracing::info!(by = %retirement.by, "an operator has said: {id} starts over as another node");
+                tracing::info!(by = %retirement.by, "operator command: {id} starts over as a new node");
                 self.retired.insert(*id, retirement.clone());
             }
         }

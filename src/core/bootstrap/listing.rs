@@ -114,7 +114,7 @@ pub struct OneSided(pub Vec<Voter>);
 impl fmt::Display for OneSided {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<String> = self.0.iter().map(ToString::to_string).collect();
-        f.write_str(if names.is_empty() { "nobody" } else { "" })?;
+        f.write_str(if names.is_empty() { "none" } else { "" })?;
         f.write_str(&names.join(", "))
     }
 }

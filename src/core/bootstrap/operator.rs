@@ -22,28 +22,28 @@ use crate::node::{ClusterName, NodeId};
 pub enum OverrideRefused {
     /// A cluster is already running.
     #[error(
-        "cluster {0} is established here: an override would make a second one beside it; if its data is lost in any case, say \
-         --i-will-lose-data"
+        "cluster {0} is established here: an override would create a second cluster (split brain); if its data is \
+         lost anyway, pass --i-will-lose-data"
     )]
     Established(ClusterId),
     /// The local server has been started or has data.
     #[error(
-        "the server here has begun in cluster {0}, or holds data: an override would make a second cluster beside it; empty its \
-         data directory, and say --i-will-lose-data"
+        "the local server has been started in cluster {0}, or holds data: an override would create a second cluster \
+         (split brain); empty its data directory, and pass --i-will-lose-data"
     )]
     Begun(ClusterId),
     /// A named founder is unknown.
-    #[error("no server {0} is known: `chronik-agent members` lists those that are")]
+    #[error("no server {0} is known: `chronik-agent members` lists the known servers")]
     Unknown(NodeId),
     /// The limit on stored initial configurations has been reached.
     #[error(
-        "too many overrides are known: say it again once agents have started over with `chronik-agent bootstrap reset`"
+        "too many overrides are known: retry after resetting the agents with `chronik-agent bootstrap reset`"
     )]
     TooMany,
     /// This node's record was copied or rolled back.
     #[error(
-        "the key of this agent was copied, or its record went back: run `chronik-agent bootstrap reset` here first, and name the id \
-         that it has then"
+        "the key of this agent was copied, or its saved state was rolled back: run `chronik-agent bootstrap reset` \
+         here first, and then use its new id"
     )]
     Doubted,
     /// No server that may bootstrap is named.
@@ -53,7 +53,7 @@ pub enum OverrideRefused {
     )]
     Nobody,
     /// The record cannot be trusted.
-    #[error("this agent cannot write its record: run the override on another one")]
+    #[error("this agent cannot write its state to disk: run the override on another agent")]
     Fault,
 }
 
@@ -62,7 +62,8 @@ pub enum OverrideRefused {
 pub enum ResolveRefused {
     /// The cluster is not active.
     #[error(
-        "no cluster {0} stands here, so that keeping it would leave none: `chronik-agent bootstrap` names those that do"
+        "cluster {0} is not an active cluster here, so keeping it would leave none: `chronik-agent bootstrap` lists \
+         the active clusters"
     )]
     Unknown(ClusterId),
 }
@@ -71,10 +72,11 @@ pub enum ResolveRefused {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VouchRefused {
     /// The node is alive.
-    #[error("{0} is alive, so that it counts: stop it first, and say it again")]
+    #[error("{0} is alive, so it cannot be declared gone: stop it first, and then retry")]
     Alive(Gone),
     /// The node or address does not count towards the server limit.
-    #[error("{0} does not count here: `chronik-agent bootstrap` names those that do")]
+    #[error("{0} is not a server or seed that counts towards bootstrap here: `chronik-agent bootstrap` lists those \
+        that do")]
     NotCounted(Gone),
 }
 

@@ -18,17 +18,17 @@ use crate::node::{EndpointName, NodeId, NodeName};
 reasons! {
     /// Neither `--bootstrap-expect` nor `--founders` is set.
     ExpectNotSet = "expect_not_set",
-        "no cluster is known and this agent founds none",
+        "no cluster is known and this agent is not configured to bootstrap one",
         "set --bootstrap-expect on every server, or start the cluster";
 
     /// This agent is an observer.
     Observer = "observer",
-        "no cluster is known and observers found none",
+        "no cluster is known and an observer does not bootstrap one",
         "start the servers";
 
     /// The agent runs with `--join-only` and is waiting for other servers to bootstrap a cluster.
     JoinOnly = "join_only",
-        "no cluster is known and --join-only founds none",
+        "no cluster is known and --join-only prevents bootstrapping one",
         "check that its members are reachable";
 
     /// The agent runs with `--cluster-id` and is waiting to learn of that cluster.
@@ -36,7 +36,7 @@ reasons! {
         /// The only cluster that this agent joins.
         cluster_id: ClusterId,
     } = "join_only",
-        "cluster {cluster_id} of --cluster-id has not been heard of",
+        "cluster {cluster_id} (--cluster-id) has not been discovered",
         "check that its members are reachable";
 
     /// The agent runs with `--cluster-id`, but knows only other clusters.
@@ -46,13 +46,13 @@ reasons! {
         /// The clusters that are known.
         known: Listing<ClusterId>,
     } = "join_only",
-        "cluster {cluster_id} of --cluster-id has not been heard of, and {known} is known here",
-        "correct --cluster-id, or check that the members of the cluster that is meant are reachable";
+        "cluster {cluster_id} (--cluster-id) has not been discovered; this agent only knows {known}",
+        "correct --cluster-id, or check that the members of the intended cluster are reachable";
 
     /// `--founders` does not name this server.
     NotNamed = "not_named",
         "--founders does not name this server",
-        "it joins once the named ones have founded; start them";
+        "start the named servers; this one joins once they have bootstrapped the cluster";
 
     /// Fewer servers than required are alive and in direct contact.
     TooFewServers {
@@ -81,8 +81,9 @@ reasons! {
         /// Number of founders expected now.
         expect: usize,
     } = "expect_mismatch",
-        "this server accepted a founding of {accepted} servers and now expects {expect}, or other ones",
-        "set the earlier value again, or give it up with `chronik-agent bootstrap reset`";
+        "this server accepted an initial configuration of {accepted} servers, but its settings have changed and it \
+         now expects {expect} (or different founders)",
+        "restore the earlier setting, or discard that configuration with `chronik-agent bootstrap reset`";
 
     /// An initial configuration names this server as a founder, but this node did not accept it and its bootstrap
     /// settings do not match.
@@ -90,9 +91,10 @@ reasons! {
         /// The cluster.
         cluster_id: ClusterId,
     } = "expect_mismatch",
-        "cluster {cluster_id} is said to be bootstrapped by this server, too, which has not accepted that and expects other founders",
-        "set --bootstrap-expect or --founders here as its other founders have it; if it is nobody's, say `chronik-agent bootstrap reset \
-         --cluster {cluster_id}`";
+        "cluster {cluster_id} names this server as a founder, but this server has not accepted that and expects \
+         different founders",
+        "set --bootstrap-expect or --founders here to match its other founders; if that cluster is not in use, run \
+         `chronik-agent bootstrap reset --cluster {cluster_id}`";
 
     /// The number of known servers is so high that two disjoint quorums could each bootstrap a cluster.
     TooManyServers {
@@ -103,7 +105,8 @@ reasons! {
         /// The counted servers, and the seed addresses that have not answered.
         who: Counting,
     } = "too_many_servers",
-        "{known} servers count, and beyond {most} two clusters could be founded: {who}",
+        "{known} servers are known, and with more than {most} two separate clusters could be bootstrapped (split \
+         brain): {who}",
         "if an address is gone, or belongs to another cluster with a different gossip key (which cannot answer), remove it from \
          the provider or run `chronik-agent bootstrap vouch --gone ADDR|ID`; start surplus servers with --join-only";
 
@@ -112,13 +115,14 @@ reasons! {
         /// Servers whose setting differs from this node's.
         others: Listing<NodeName>,
     } = "expect_mismatch",
-        "some servers name the founders with --founders and others count them with --bootstrap-expect: {others} differ from this one",
+        "some servers name the founders with --founders and others use --bootstrap-expect: {others} differ from this \
+         one",
         "set the same --founders everywhere, or the same --bootstrap-expect";
 
     /// A discovery provider has not answered yet, so its seed addresses are unknown.
     UnheardProviders = "unheard_seeds",
         "a provider of --retry-join has not answered yet, and --seed-gate is strict",
-        "see `chronik-agent discovery`, and mend the provider or take it out";
+        "see `chronik-agent discovery`, and fix or remove the provider";
 
     /// Some seed addresses have not answered, and may belong to an existing cluster.
     UnheardSeeds {
@@ -126,12 +130,12 @@ reasons! {
         addrs: Listing<SilentAddr>,
     } = "unheard_seeds",
         "no answer from {addrs}",
-        "a cluster may exist there; wait, start them, take those that are gone out of the provider, or say of each \
-         `chronik-agent bootstrap vouch --gone ADDR`";
+        "a cluster may exist there; wait, start them, remove those that are gone from the provider, or for each of \
+         them run `chronik-agent bootstrap vouch --gone ADDR`";
 
     /// The set of eligible servers changed recently, and must be stable for the settle time before a ballot starts.
     Settling = "settling",
-        "the servers in view have just changed",
+        "the set of known servers has just changed",
         "nothing to do";
 
     /// A ballot is about to start.
@@ -155,7 +159,7 @@ reasons! {
         missing: Listing<NodeId>,
     } = "agreeing",
         "the servers are agreeing on the founders in ballot {ballot}",
-        "if this lasts, look at {missing}, which have not answered";
+        "if this persists, check {missing}, which have not answered";
 
     /// A peer advertises a cluster, and this node is still fetching its details.
     Learning {
@@ -163,7 +167,7 @@ reasons! {
         cluster_id: ClusterId,
     } = "learning",
         "another node knows cluster {cluster_id}",
-        "nothing to do, its record is being fetched";
+        "nothing to do, its details are being fetched";
 
     /// No other server is known, though there are seeds.
     Alone = "alone",
@@ -172,7 +176,7 @@ reasons! {
 
     /// No other server is known, and no discovery provider lists a seed address.
     NoSeeds = "no_seeds",
-        "no other server is known and no address to ask",
+        "no other server is known and there is no seed address to contact",
         "set --retry-join";
 
     /// The agent's persistent state cannot be read.
@@ -180,23 +184,23 @@ reasons! {
         /// The I/O or decoding error.
         why: String,
     } = "fault",
-        "the record of this agent cannot be trusted ({why})",
+        "this agent's saved state cannot be trusted ({why})",
         "repair its state directory and restart it, or start over as a new node with `chronik-agent bootstrap reset`";
 
     /// The persistent state is from a version in which nodes had no keys.
     OldRecord = "old_record",
-        "the record of this agent is of an earlier version, in which nodes had no keys, and holds a vote or a cluster that others \
-         cannot verify",
-        "start over as a new node with `chronik-agent bootstrap reset`, and where servers hold data, once each agent has, bring \
-         their cluster under the agents with `chronik-agent bootstrap adopt`";
+        "this agent's saved state is from an earlier version, in which nodes had no keys, and holds a vote or a \
+         cluster that others cannot verify",
+        "start over as a new node with `chronik-agent bootstrap reset`; if the servers hold data, reset every agent \
+         first and then adopt their cluster with `chronik-agent bootstrap adopt`";
 
     /// A change to the persistent state could not be written to disk yet.
     SaveFailed {
         /// The I/O error.
         why: String,
     } = "fault",
-        "the record of this agent cannot be written ({why})",
-        "until that is mended, which is looked for every few seconds, this agent votes nothing";
+        "this agent's state cannot be written to disk ({why})",
+        "fix that error; the agent retries every few seconds and does not vote until the write succeeds";
 
     /// The local server has no data, but a server was previously started or told to initialise with this agent, so data
     /// may have been lost.
@@ -204,9 +208,10 @@ reasons! {
         /// The cluster.
         cluster_id: ClusterId,
     } = "server_state_lost",
-        "the server is blank, and one beside this agent has begun in cluster {cluster_id} before: its data is lost, or it lies elsewhere",
-        "start it with its data, or have the other voters replace it, with `chronik-agent voters replace` and its name where they have \
-         --server; never initialise it again";
+        "the local server has no data, but a server was previously started with this agent in cluster {cluster_id}; \
+         its data is lost or in another directory",
+        "start it with its data, or have the other voters replace it (if their agents have --server, run \
+         `chronik-agent voters replace` with its name); never initialise it again";
 
     /// The local server has no data although it may have been started before, and not all other founders are confirmed
     /// to have no data. They may depend on writes that it has lost.
@@ -218,10 +223,11 @@ reasons! {
         /// The founders in the initial configuration.
         founders: Founders,
     } = "server_state_lost",
-        "the server is blank, and one beside this agent was to initialise cluster {cluster_id} before; its data may be lost, since \
-         the servers of {unseen} are not all seen to be blank",
-        "start theirs through `chronik-agent exec`, so that all are seen; if this one has lost data, or one of them is gone for \
-         good, found anew with those that live, as with `chronik-agent bootstrap override --i-will-lose-data --founders {founders}`";
+        "the local server has no data, but this agent previously told a server to initialise cluster {cluster_id}; \
+         its data may be lost, because the servers of {unseen} are not all confirmed to have no data",
+        "start those servers through `chronik-agent exec` so that their data is checked; if this one has lost data, \
+         or one of them is permanently gone, bootstrap again with the remaining servers, for example with \
+         `chronik-agent bootstrap override --i-will-lose-data --founders {founders}`";
 
     /// The local server has no data, and its endpoints differ from those in the initial configuration.
     FounderMoved {
@@ -230,23 +236,24 @@ reasons! {
         /// The founders in the initial configuration.
         founders: Founders,
     } = "founder_moved",
-        "this server was to found the cluster with other addresses than it announces now: {endpoints}",
-        "announce the former ones again, or agree on the present ones with `chronik-agent bootstrap override --founders {founders}`, \
-         as long as no founder's server has begun";
+        "this server's addresses have changed since it was chosen as a founder: {endpoints}",
+        "advertise the previous addresses again, or agree on the current ones with `chronik-agent bootstrap override \
+         --founders {founders}`, as long as no founder's server has been started";
 
     /// Another founder is checking that no founder has data, and the local server must not start meanwhile.
     OthersLook = "settling",
-        "another founder looks whether all servers are blank",
+        "another founder is checking that no server has data",
         "nothing to do";
 
     /// The local server has not reported whether it has data, so a lost disk would go undetected.
     ServerUnknown = "server_unknown",
-        "nobody has said whether the server holds data, so that a lost disk would not be seen",
-        "start it through `chronik-agent exec --attest DIR`, or attest it with PUT /v1/server before it asks";
+        "the server has not reported whether it holds data, so a lost disk would go undetected",
+        "start it through `chronik-agent exec --attest DIR`, or report its state with PUT /v1/server before \
+         requesting a decision";
 
     /// The local server has data but has not reported which cluster it belongs to.
     ServerHoldsData = "server_holds_data",
-        "the server holds data of a cluster it does not name",
+        "the server holds data but has not reported which cluster it belongs to",
         "if the agents know no cluster, run `chronik-agent bootstrap adopt` on one of them; otherwise report the data's cluster_id \
          with PUT /v1/server, or move the data away so that the server joins as a new member";
 
@@ -257,9 +264,9 @@ reasons! {
         /// The nodes that reported the cluster.
         by: Listing<String>,
     } = "claim_unconfirmed",
-        "{by} said that cluster {cluster_id} exists, and none of them is alive",
-        "start one of them, or if they are gone for good forget each with `chronik-agent forget NODE`, by name or id, or give the \
-         cluster up with `chronik-agent bootstrap reset --cluster {cluster_id}`";
+        "{by} reported that cluster {cluster_id} exists, and none of them is alive",
+        "start one of them; if they are permanently gone, forget each with `chronik-agent forget NODE`, by name or \
+         id, or abandon the cluster with `chronik-agent bootstrap reset --cluster {cluster_id}`";
 
     /// The local server reports, or holds data of, a different cluster from this agent's.
     ServerDisagrees {
@@ -268,7 +275,7 @@ reasons! {
         /// The agent's cluster.
         known: ClusterId,
     } = "server_disagrees",
-        "the server is of cluster {server}, and this agent of {known}",
+        "the server belongs to cluster {server}, but this agent belongs to cluster {known}",
         "give the server an empty data directory, or correct what it reports";
 
     /// The server's data has a lower start counter than was recorded earlier, so it was restored from a backup.
@@ -278,10 +285,11 @@ reasons! {
         /// The highest start counter recorded for the server.
         known: u64,
     } = "server_state_old",
-        "the server's data shows start {shows} as its last, and start {known} is known: it is from a backup, and lacks what it has \
-         acknowledged since",
-        "empty its data directory, start over with `chronik-agent bootstrap reset --i-will-lose-data`, and have the other voters take \
-         the new server in the place of this one; where all were restored at once, delete .chronik-server-starts in each data directory";
+        "the server's data has start counter {shows}, but {known} was recorded earlier: it is from a backup, and \
+         lacks the writes acknowledged since",
+        "empty its data directory, start over with `chronik-agent bootstrap reset --i-will-lose-data`, and have the \
+         other voters replace this server with the new one; if all servers were restored at once, delete \
+         .chronik-server-starts in each data directory";
 
     /// The server's data was restored from a backup, and a driver manages the cluster's membership, so the agents can
     /// replace it.
@@ -291,19 +299,19 @@ reasons! {
         /// The highest value recorded for the server.
         known: u64,
     } = "server_state_old",
-        "the server's data ends with number {shows}, and it had reached {known} before: it is from a backup, and lacks what it has \
-         acknowledged since",
-        "empty its data directory, and have the other voters replace it, with `chronik-agent voters replace` and its name; where all \
-         were restored at once, go on with one of them by `chronik-agent voters recover`, or delete .chronik-server-starts in each \
-         data directory that has it";
+        "the server's data ends at log index or start counter {shows}, but had reached {known} before: it is from a \
+         backup, and lacks the writes acknowledged since",
+        "empty its data directory, and have the other voters replace it (run `chronik-agent voters replace` with its \
+         name); if all servers were restored at once, recover from one of them with `chronik-agent voters recover`, \
+         or delete .chronik-server-starts in each data directory that has it";
 
     /// The local server has data but was removed from the voters.
     RemovedVoter {
         /// The cluster.
         cluster_id: ClusterId,
     } = "removed_voter",
-        "the server holds data of cluster {cluster_id} and was taken out of its voters",
-        "empty its data directory, then it joins as a new one";
+        "the server holds data of cluster {cluster_id} but was removed from its voters",
+        "empty its data directory, then it joins as a new member";
 
     /// A joining server must wait because a voter is gone and has not been replaced yet.
     VoterToReplace {
@@ -311,15 +319,15 @@ reasons! {
         voter: String,
     } = "voter_to_replace",
         "voter {voter} is gone and not replaced yet",
-        "start {voter} if it is to stay; it is replaced once it was gone for --replace-failed, or at once with \
-         `chronik-agent voters replace {voter}`";
+        "start {voter} if it is to stay; it is replaced automatically after the --replace-failed timeout, or \
+         immediately with `chronik-agent voters replace {voter}`";
 
     /// A joining server must wait because a voter is down.
     VoterDown {
         /// The voter.
         voter: String,
     } = "voter_down",
-        "voter {voter} is down, and no other is given a vote meanwhile",
+        "voter {voter} is down, and no other server is promoted to voter meanwhile",
         "start {voter}, or replace it with `chronik-agent voters replace {voter}`";
 
     /// The cluster already has the configured number of voters.
@@ -329,8 +337,8 @@ reasons! {
         /// The configured maximum (`--voters`).
         most: u64,
     } = "enough_voters",
-        "there are {voters} voters, and {most} are kept",
-        "nothing to do; a greater --voters keeps more, and one that is gone is replaced";
+        "the cluster already has {voters} voters, and the target is {most}",
+        "nothing to do; raise --voters for more voters; a voter that is gone is replaced";
 
     /// Other agents have not cleared the server to start: the leader's agent has not admitted it, the rollback guard holds it, or a
     /// peer speaks an incompatible protocol.
@@ -345,16 +353,16 @@ reasons! {
 
     /// The local server is waiting to be admitted, and the leader's agent has sent no admission status for it.
     NobodyAdmits = "not_admitted",
-        "the server is not among the members yet, and no agent beside a leader has said why",
-        "start a majority of the voters, each with --server of its agent; where they have none, admit this server with its own tool and \
-         start this agent without --server";
+        "the server is not among the members yet, and the leader's agent has not reported why",
+        "start a majority of the voters, each with --server set on its agent; if their agents do not use --server, \
+         admit this server with its own tool and start this agent without --server";
 
     /// A different server is already running with this agent.
     AnotherServer {
         /// Id of the running server.
         up: ServerId,
     } = "another_server",
-        "server {up} runs beside this agent",
+        "server {up} is already running with this agent",
         "stop it first, or give this server an agent of its own";
 
     /// Another agent already reports a server with the same id, which suggests copied data.
@@ -364,8 +372,9 @@ reasons! {
         /// The other agent.
         by: String,
     } = "server_id_taken",
-        "{by} stands beside server {server_id} already",
-        "stop one of the two servers, or give this one an empty data directory: a copy of its data is no second voter";
+        "{by} is already the agent of server {server_id}",
+        "stop one of the two servers, or give this one an empty data directory: a copy of a server's data cannot be \
+         used as a second voter";
 
     /// Servers have reported different voter lists with the same version.
     VotersDiffer {
@@ -374,8 +383,8 @@ reasons! {
         /// The other.
         other: Listing<Voter>,
     } = "voters_differ",
-        "servers report different voters under one version: {one}, and {other}",
-        "have one of them report what its group says now";
+        "servers report different voters for the same configuration version: {one}, and {other}",
+        "have one of them report the cluster's current voters";
 
     /// The local server's own voter list differs from the list that the agents use.
     MembersDiffer {
@@ -384,25 +393,26 @@ reasons! {
         /// Voters that appear only in the agents' list.
         counting: OneSided,
     } = "members_differ",
-        "the server's own list of voters is not the one that counts here: only the server has {server}, only the other list {counting}",
-        "if this lasts, start the server again, which has missed a change; if the other list is the wrong one, take that report back with \
-         `chronik-agent bootstrap retract` on the node that made it";
+        "the server's own list of voters differs from the list that this agent uses (only in the server's list: \
+         {server}; only in the agent's list: {counting})",
+        "if this persists, restart the server, which has missed a change; if the agent's list is wrong, withdraw that \
+         report with `chronik-agent bootstrap retract` on the node that made it";
 
     /// Operators have issued concurrent directives that contradict each other.
     OperatorsDisagree {
         /// The clusters that one directive keeps and another gives up.
         clusters: Listing<ClusterId>,
     } = "operators_disagree",
-        "operators have said opposite things of {clusters}",
-        "say once more which is meant, with `chronik-agent bootstrap resolve --keep ID`";
+        "operators have issued conflicting commands for {clusters}",
+        "choose again which cluster to keep, with `chronik-agent bootstrap resolve --keep ID`";
 
     /// An operator has given up the cluster that the local server belongs to.
     ClusterGivenUp {
         /// The cluster.
         cluster_id: ClusterId,
     } = "cluster_given_up",
-        "an operator has given up cluster {cluster_id}, of which this server is",
-        "empty its data directory and attest that it is blank, then it joins the cluster that was kept";
+        "an operator has abandoned cluster {cluster_id}, which this server belongs to",
+        "empty its data directory and report that it has no data, then it joins the cluster that was kept";
 
     /// This node has accepted an operator override and is waiting for its other founders to accept it.
     OverridePending {
@@ -413,10 +423,11 @@ reasons! {
         /// Founders that have accepted the override.
         others: Founders,
     } = "override_pending",
-        "this server has accepted that an operator bootstraps cluster {cluster_id}, and others have not: {missing}",
-        "start those that have not answered, and see to the reasons of the others; without them, say it again of those that have \
-         accepted, with `chronik-agent bootstrap override --founders {others}`, or take it back with `chronik-agent bootstrap reset \
-         --cluster {cluster_id}`";
+        "this server has accepted an operator's override to bootstrap cluster {cluster_id}, but other founders have \
+         not: {missing}",
+        "start those that have not answered, and fix what the others report; or continue with only those that have \
+         accepted, with `chronik-agent bootstrap override --founders {others}`, or cancel the override with \
+         `chronik-agent bootstrap reset --cluster {cluster_id}`";
 
     /// The decision is being saved.
     Saving = "saving",
@@ -426,13 +437,14 @@ reasons! {
     /// Another process has or had a copy of this node's record before bootstrap completed, so this node no longer
     /// votes.
     KeyWasCopied = "key_was_copied",
-        "the state directory of this node was copied while it had given a vote, and the copy may have given another: this node \
-         votes no more",
+        "the state directory of this node was copied after it had voted, and the copy may have voted differently, so \
+         this node no longer votes",
         "start over under a new id with `chronik-agent bootstrap reset`";
 
     /// This node's record was rolled back: peers remember a later start than it shows.
     RecordRolledBack = "record_rolled_back",
-        "the record of this node is older than what others remember of it, and a vote may be missing from it: it votes no more",
+        "this node's saved state is older than its peers remember and may be missing a vote, so this node no longer \
+         votes",
         "start over under a new id with `chronik-agent bootstrap reset`";
 
     /// Another agent runs under this node's id.
@@ -455,7 +467,7 @@ reasons! {
         behind_rival: Listing<String>,
     } = "two_clusters",
         "cluster {ours} ({behind_ours}) and cluster {rival} ({behind_rival}) have the same name",
-        "say which is meant with `chronik-agent bootstrap resolve --keep ID`; a report that is wrong is taken back with \
+        "choose the cluster to keep with `chronik-agent bootstrap resolve --keep ID`; withdraw a wrong report with \
          `chronik-agent bootstrap retract` on the node that made it";
 }
 

@@ -98,8 +98,8 @@ impl fmt::Display for VoterRef {
 pub enum ReportRefused {
     /// The report is about a different cluster from this agent's.
     #[error(
-        "the server reports cluster {reported}, but this agent is of cluster {known}: report {known}, or give this server an \
-         empty data directory"
+        "the server reports cluster {reported}, but this agent belongs to cluster {known}: report {known}, or give \
+         this server an empty data directory"
     )]
     OtherCluster {
         /// The cluster in the report.
@@ -109,14 +109,14 @@ pub enum ReportRefused {
     },
     /// No cluster is known, and the local server has not reported having data.
     #[error(
-        "no cluster is known here, and no server with data has attested itself: to bring cluster {0} under this agent, \
-         report it once more with \"adopt\":true"
+        "no cluster is known here, and no server with data has reported its state: to adopt cluster {0}, report it \
+         again with \"adopt\":true"
     )]
     Unknown(ClusterId),
     /// This agent has no authority over the voter list, because its server is neither a founder nor a voter.
     #[error(
-        "this agent stands beside none of the founders and voters of cluster {0}, so that its word on them does not count: say it at \
-         one of those that `chronik-agent bootstrap` lists"
+        "this agent's server is not a founder or voter of cluster {0}, so it cannot report the voters: send the \
+         report to one of the agents that `chronik-agent bootstrap` lists"
     )]
     NotNamed(ClusterId),
     /// The report refers to a member number that no founder or voter has.
@@ -134,7 +134,7 @@ pub enum ReportRefused {
     #[error("two voters have number {0}: give each its own")]
     SameNumber(u16),
     /// More than one server advertises the endpoint that identifies a voter.
-    #[error("voter {0} may be any of several servers, which all announce that endpoint: name it by id")]
+    #[error("voter {0} may be any of several servers, which all advertise that endpoint: name it by id")]
     Ambiguous(VoterRef),
 }
 

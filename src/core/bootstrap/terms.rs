@@ -30,7 +30,7 @@ pub struct NamedFounders(BTreeSet<NodeId>);
 
 /// The error for a list of founders that is empty or too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a list of founders names at least one server and at most {MOST_FOUNDERS}")]
+#[error("a list of founders must name at least one server and at most {MOST_FOUNDERS}")]
 pub struct NoFounders;
 
 impl TryFrom<BTreeSet<NodeId>> for NamedFounders {
@@ -123,7 +123,7 @@ impl<C> Encode<C> for Terms {
 impl<'b, C> Decode<'b, C> for Terms {
     fn decode(d: &mut Decoder<'b>, context: &mut C) -> Result<Self, decode::Error> {
         if d.map()? != Some(1) {
-            return Err(decode::Error::message("terms are a count or a list of founders"));
+            return Err(decode::Error::message("bootstrap settings must be a count or a list of founders"));
         }
         match d.u8()? {
             0 => Ok(Self::Count(d.decode_with(context)?)),
@@ -133,7 +133,7 @@ impl<'b, C> Decode<'b, C> for Terms {
                     (0..length).map(|_| cbor::node_id::decode(d, context)).collect::<Result<_, _>>()?;
                 Ok(Self::Named(ids.try_into().map_err(decode::Error::custom)?))
             }
-            _ => Err(decode::Error::message("terms of a kind that this version does not know")),
+            _ => Err(decode::Error::message("bootstrap settings of a kind that this version does not know")),
         }
     }
 }

@@ -116,11 +116,11 @@ impl fmt::Display for Said {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Keep { kept, .. } => {
-                write!(f, "cluster {kept} is kept, and the others of its name are given up")
+                write!(f, "cluster {kept} is kept, and other clusters with the same name are abandoned")
             }
-            Self::Over(id) => write!(f, "cluster {id} is over"),
-            Self::GoneId(id) => write!(f, "{id} is gone for good, and counts no more"),
-            Self::GoneAddr(addr) => write!(f, "{addr} is gone for good, and counts no more"),
+            Self::Over(id) => write!(f, "cluster {id} is retired"),
+            Self::GoneId(id) => write!(f, "{id} is permanently gone and is no longer counted"),
+            Self::GoneAddr(addr) => write!(f, "{addr} is permanently gone and is no longer counted"),
             Self::Forgotten(forgotten) => write!(f, "{} is forgotten", forgotten.id),
         }
     }
@@ -129,7 +129,7 @@ impl fmt::Display for Said {
 impl Word {
     /// Logs the directive. Each node does so once, when it first stores it.
     pub(super) fn log(&self) {
-        tracing::info!(by = %self.by, at = %self.node, "an operator has said: {}", self.said);
+        tracing::info!(by = %self.by, at = %self.node, "operator command: {}", self.said);
     }
 
     /// Computes the directive's id from its content.

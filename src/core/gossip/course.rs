@@ -368,7 +368,7 @@ impl Gossip {
                 Err("this is the agent's own address".to_owned())
             }
             Told::Duplicate => {
-                Err(format!("the agent at {addr} has this node's id: it is asked whether that is so"))
+                Err(format!("the agent at {addr} has this node's id: challenging it to prove that"))
             }
         }
     }
@@ -389,7 +389,7 @@ impl Gossip {
                 self.parts.detector.note_slow();
                 tracing::warn!(
                     late_s = late.as_secs_f64(),
-                    "this process was paused; suspicions are put off"
+                    "this process was paused; failure detection is postponed"
                 );
                 self.parts.detector.begin_all_again(now);
             }

@@ -139,7 +139,7 @@ impl Engine {
         ) -> Result<(), foca::Error>,
     ) {
         if let Err(error) = call(&mut self.foca, &mut self.runtime) {
-            tracing::trace!(%error, "the engine refused");
+            tracing::trace!(%error, "the SWIM engine returned an error");
             self.refused += 1;
         }
     }
@@ -226,7 +226,7 @@ impl Engine {
     /// Queues an encoded rumour for dissemination.
     pub(super) fn tell(&mut self, rumour: &[u8]) {
         if let Err(error) = self.foca.add_broadcast(rumour) {
-            tracing::debug!(%error, "rumour not told");
+            tracing::debug!(%error, "cannot broadcast a rumour");
         }
     }
 
@@ -236,7 +236,7 @@ impl Engine {
         if size.abs_diff(self.configured_size) * 5 > self.configured_size {
             self.configured_size = size;
             if let Err(error) = self.foca.set_config(timing.engine(size)) {
-                tracing::debug!(%error, size, "the engine keeps its constants");
+                tracing::debug!(%error, size, "cannot update the SWIM engine's settings");
             }
         }
     }

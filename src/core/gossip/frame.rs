@@ -4,7 +4,7 @@ use minicbor::{Decode, Encode};
 
 /// An error decoding a frame.
 #[derive(Debug, thiserror::Error)]
-#[error("does not read: {0}")]
+#[error("cannot be decoded: {0}")]
 pub(super) struct FrameError(String);
 
 impl FrameError {

@@ -139,7 +139,7 @@ impl Link {
     /// Counts a datagram that was rejected as a possible replay.
     pub(super) fn refuse_old(&mut self, from: SocketAddr) {
         self.counters.replayed += 1;
-        tracing::debug!(%from, "datagram refused: it may be an old one");
+        tracing::debug!(%from, "datagram refused: it may be a replay");
     }
 
     /// Starts tracking packet numbers, for replay protection, of a sender that was unknown until now.
@@ -438,7 +438,7 @@ impl Link {
             self.counters.undecryptable += 1;
         }
         if is_unread && self.note_stranger(from, error, now) {
-            tracing::warn!(%from, %error, "packet refused; told at most once a minute");
+            tracing::warn!(%from, %error, "packet refused (logged at most once a minute)");
         } else {
             tracing::debug!(%from, %error, "packet refused");
         }

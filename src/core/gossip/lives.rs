@@ -107,7 +107,7 @@ impl Parts {
             return;
         }
         let epoch = Epoch::next(Some(epoch), self.engine.me().epoch().0);
-        tracing::warn!(%epoch, "the cluster remembers a later start of this node; its epoch jumps past it");
+        tracing::warn!(%epoch, "the cluster remembers a later start of this node; advancing this node's epoch past it");
         self.events.push_back(Event::SaveEpoch(epoch));
         self.engine.change_identity(self.engine.me().reborn(epoch, 0));
         // This cannot fail: the epoch does not affect the size of the metadata.

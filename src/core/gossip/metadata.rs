@@ -63,7 +63,7 @@ struct Encoded {
 
 /// An error decoding or verifying node metadata.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("not metadata: {0}")]
+#[error("invalid metadata: {0}")]
 pub struct MetadataError(pub(super) String);
 
 /// The error for encoded metadata that exceeds `MAX_METADATA`.

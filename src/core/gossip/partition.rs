@@ -207,7 +207,7 @@ impl Partition {
             && let Some(me) = facts.me().renew()
         {
             tracing::info!(
-                "others are heard from again; this node forgets whom it took for failed, and rejoins"
+                "peers are reachable again; this node is discarding its list of failed members and rejoining"
             );
             out.push(Action::Renew { me, there: vec![] });
         }
@@ -218,7 +218,7 @@ impl Partition {
 /// side to do the same.
 fn give_way(me: &Peer, theirs: &SharedState, out: &mut Vec<Action>) {
     let Some(me) = me.renew() else { return };
-    tracing::info!(with = %theirs.sender.addr(), "the others took this node for failed; it rejoins");
+    tracing::info!(with = %theirs.sender.addr(), "peers declared this node failed; it is rejoining");
     let there = theirs.members.iter().cloned().chain([Member::alive(theirs.sender)]).collect();
     out.push(Action::Renew { me, there });
     out.push(Action::Tell(Rumour::Healed { who: me, there: theirs.sender }));

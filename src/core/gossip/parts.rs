@@ -48,7 +48,7 @@ use crate::{
 /// Maximum random delay before fetching announced metadata, so that all members do not contact its owner at once.
 const ANNOUNCED_ASKED_WITHIN: Duration = Duration::from_secs(1);
 /// Error message for a request that is not sent because this node has stopped gossiping.
-const UNSENT: &str = "this agent is leaving, or has stopped over a duplicate node id";
+const UNSENT: &str = "this agent is leaving, or has stopped because of a duplicate node id";
 
 /// The components of the gossip state machine, each of which owns its state.
 pub(super) struct Parts {
@@ -164,7 +164,7 @@ impl Parts {
             }
             Output::Notice(OwnedNotification::Idle) => self.joining.plan_now(&facts!(self, now), out),
             Output::Notice(OwnedNotification::Rejoin(me)) => {
-                tracing::info!(bump = me.bump(), "others took this node for failed; it has renewed itself");
+                tracing::info!(bump = me.bump(), "peers declared this node failed; it has renewed its identity");
                 // This node was isolated or paused, so discard its failure declarations by restarting the engine.
                 self.agenda.put_after_rumours(Action::Renew { me, there: vec![] });
             }

@@ -117,10 +117,10 @@ impl foca::Identity for Peer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// The input is truncated.
-    #[error("cut short")]
+    #[error("truncated")]
     Short,
     /// A field has an invalid value.
-    #[error("not a peer: {0}")]
+    #[error("invalid peer: {0}")]
     Invalid(&'static str),
 }
 

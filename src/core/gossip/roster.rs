@@ -105,7 +105,7 @@ impl Roster {
             self.overlooked += refreshed.differing as u64;
             tracing::warn!(
                 overlooked = refreshed.differing,
-                "members were shown wrongly; this is a defect of the agent, please report it"
+                "the member list had stale entries; this is a bug in the agent, please report it"
             );
         }
         refreshed

@@ -272,7 +272,7 @@ pub(super) enum RumourError {
     #[error(transparent)]
     Metadata(#[from] super::metadata::MetadataError),
     /// The leave message is not signed by the leaving node.
-    #[error("a goodbye that its node has not signed")]
+    #[error("a leave message that its node has not signed")]
     Forged,
     /// The network coordinate is out of range.
     #[error(transparent)]

@@ -51,7 +51,7 @@ pub(super) enum Request {
 }
 
 /// The error message for a `Reply::Silent` response.
-pub(super) const SILENT: &str = "the agent there is leaving, or has stopped over a duplicate node id";
+pub(super) const SILENT: &str = "the agent there is leaving, or has stopped because of a duplicate node id";
 
 /// Reply to a request. Number 8 is defined in `protocol`.
 #[derive(Debug, Encode, Decode)]
@@ -276,7 +276,7 @@ impl SharedState {
         let mut members = encoded.members.as_slice();
         while !members.is_empty() {
             if state.members.len() == MAX_TOLD {
-                return Err(failed(&"more members than there can be"));
+                return Err(failed(&"more members than the limit allows"));
             }
             state.members.push(SwimCodec.decode_member(&mut members).map_err(|error| failed(&error))?);
         }
@@ -291,17 +291,17 @@ impl SharedState {
         let mut left = encoded.left.as_slice();
         while !left.is_empty() {
             let life = get_life(&mut left).map_err(|error| failed(&error))?;
-            let (seal, rest) = left.split_first_chunk().ok_or_else(|| failed(&"cut short"))?;
+            let (seal, rest) = left.split_first_chunk().ok_or_else(|| failed(&"truncated"))?;
             left = rest;
             told += 1;
             if told > MAX_HEARSAY_TOLD {
-                return Err(failed(&"more goodbyes than there can be"));
+                return Err(failed(&"more leave messages than the limit allows"));
             }
             if state.left.len() == most / 2 {
                 state.is_partial = true;
             } else if is_news(&life) {
                 let goodbye = reader.goodbye(life, Seal::from_bytes(seal));
-                state.left.push(goodbye.ok_or_else(|| failed(&"a goodbye that its node has not signed"))?);
+                state.left.push(goodbye.ok_or_else(|| failed(&"a leave message that its node has not signed"))?);
             }
         }
         let mut verified = state.left.len();

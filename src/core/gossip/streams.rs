@@ -12,7 +12,7 @@ use crate::{
 
 /// Error message for a dial that was dropped from the queue.
 pub(super) const GIVEN_UP: &str =
-    "not dialled: too many addresses were asked for at once; ask again for fewer";
+    "not dialled: too many addresses were requested at once; try again with fewer";
 
 /// The result of decoding an inbound request frame.
 #[derive(Debug)]

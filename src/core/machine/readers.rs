@@ -53,7 +53,7 @@ impl Machine {
             let mut metadata = Metadata { founding: news, ..self.gossip.own_metadata().clone() };
             former_id::add_tag(&mut metadata.tags, self.former_id);
             if let Err(error) = self.gossip.set_metadata(metadata, now) {
-                tracing::error!(%error, "what is known of the cluster cannot be told");
+                tracing::error!(%error, "cannot publish the bootstrap state to peers");
             }
         }
     }
@@ -89,7 +89,7 @@ impl Machine {
         }
         tags.insert(key, zone.to_owned());
         if let Err(error) = self.announce(endpoints, tags, now) {
-            tracing::warn!(zone, %error, "the zone that a provider tells does not fit");
+            tracing::warn!(zone, %error, "cannot use the zone that a provider reports");
         }
     }
 

@@ -9,7 +9,7 @@ pub enum WireError {
     #[error("not a chronik-agent packet")]
     Foreign,
     /// The checksum does not match: the packet was corrupted or truncated in transit.
-    #[error("damaged on its way: its checksum does not fit")]
+    #[error("corrupted in transit: its checksum does not match")]
     Damaged,
     /// The packet uses a protocol version that this agent does not support.
     #[error("it speaks version {0} of the protocol, which this agent does not: upgrade the older of the two")]
@@ -28,6 +28,6 @@ pub enum WireError {
     UnknownKey(KeyId),
     /// The packet names a known key but fails authentication: it was modified in transit, belongs to another cluster,
     /// or does not answer this request.
-    #[error("encrypted under key {0}, but changed on its way, or of another cluster")]
+    #[error("encrypted under key {0}, but modified in transit or from another cluster")]
     Forged(KeyId),
 }

@@ -56,7 +56,7 @@ impl std::str::FromStr for KeyId {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The line with this number is not a valid key.
-    #[error("line {0} is no key: write the base64 of 32 bytes, as `chronik-agent keygen` prints it")]
+    #[error("line {0} is not a valid key: write the base64 of 32 bytes, as `chronik-agent keygen` prints it")]
     Line(usize),
     /// The file contains no keys.
     #[error("there is no key in it: `chronik-agent keygen` makes one")]
@@ -65,16 +65,16 @@ pub enum KeyError {
     #[error("there are more than {MAX_KEYS} keys: remove those that no agent uses any more")]
     TooMany,
     /// The same key appears twice.
-    #[error("key {0} is there twice: name it once")]
+    #[error("key {0} is listed twice: name it once")]
     Twice(KeyId),
     /// The text is not a valid key id.
-    #[error("that is no key id: write eight of the digits 0-9 a-f, as `chronik-agent info` shows them")]
+    #[error("invalid key id: write eight hexadecimal digits (0-9 a-f), as `chronik-agent info` shows them")]
     NoId,
     /// The key is not in the keyring.
     #[error("key {0} is not in the keyring: install it first")]
     Unknown(KeyId),
     /// The key cannot be removed because it is the primary key.
-    #[error("key {0} is the one that sends: use another one first")]
+    #[error("key {0} is the primary key, used for sending: use another one first")]
     Sends(KeyId),
 }
 

@@ -226,7 +226,7 @@ mod exceptions {
         costs(
             three(false, Some(5)),
             (6208, 396),
-            "a joiner appears > admit c with a vote > a voter is lost for ever = Pending+ Voter Voter Lost",
+            "a joiner appears > admit c as a voter > a voter is lost for ever = Pending+ Voter Voter Lost",
         );
     }
 
@@ -239,9 +239,9 @@ mod exceptions {
         costs(
             left,
             (230, 4),
-            "a joiner appears > leave --for-good is said > leave --for-good is said > \
-             remove e, which leaves for good > remove e, which leaves for good > admit a with a vote > \
-             a voter is lost for ever = Pending+ Voter Voter Lost Ended+ Ended+",
+            "a joiner appears > leave --for-good is said > leave --for-good is said > remove e, which is leaving \
+             permanently > remove e, which is leaving permanently > admit a as a voter > a voter is lost for ever = \
+             Pending+ Voter Voter Lost Ended+ Ended+",
         );
     }
 
@@ -276,9 +276,8 @@ mod exceptions {
         costs(
             Instance { heals: true, steps: GIVEN_OUT[0], ..three(true, Some(3)) },
             (1805, 126),
-            "a joiner appears > a voter fails or leaves > --replace-failed passes > admit d without a vote > \
-             remove c, which is gone > the removed one comes back > a voter is lost for ever \
-             = Learner+ RemovedBack Voter Lost",
+            "a joiner appears > a voter fails or leaves > --replace-failed passes > admit d as a learner > remove c, \
+             which is gone > the removed one comes back > a voter is lost for ever = Learner+ RemovedBack Voter Lost",
         );
     }
 }

@@ -300,7 +300,10 @@ fn ids_names_and_lists_keep_their_bounds() {
     assert!(named(0).is_err());
     let five = named(5).unwrap();
     assert_eq!((BTreeSet::from(five.clone()).len(), Terms::Named(five).quorum()), (5, 3));
-    assert_eq!(Said::GoneId(id(1)).to_string(), format!("{} is gone for good, and counts no more", id(1)));
+    assert_eq!(
+        Said::GoneId(id(1)).to_string(),
+        format!("{} is permanently gone and is no longer counted", id(1))
+    );
     assert_eq!(Gone::Addr(founder(1).addr).to_string(), "10.0.0.2:7946");
     assert_eq!(Consent::Accepted.to_string(), "has accepted");
     assert!(Counted::default().is_empty() && !counted(1).is_empty());

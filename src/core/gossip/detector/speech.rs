@@ -29,7 +29,7 @@ impl Speech {
         if let Some((id, _)) = probes.reached()
             && self.note_reached(&id)
         {
-            tracing::info!(%id, "a member is reached again at its address");
+            tracing::info!(%id, "a member is reachable again at its address");
         }
         let (target, sent) = probes.open()?;
         if !facts.roster.state(&target).is_active() || !self.has_spoken(&target, sent, facts) {
@@ -40,8 +40,8 @@ impl Speech {
             let name = facts.roster.record(&target.id).map(|record| record.metadata().name.to_string());
             tracing::warn!(
                 id = %target.id, name = name.unwrap_or_default(), addr = %target.addr(),
-                "a member speaks, but nothing that is sent to its address arrives: start its agent with an --advertise that \
-                 others reach, or open that port for UDP and TCP"
+                "a member is sending messages, but nothing that is sent to its address arrives: start its agent with \
+                 an --advertise address that others can reach, or open that port for UDP and TCP"
             );
         }
         Some(target.id)

@@ -68,7 +68,7 @@ pub(super) fn read(
     let mut list = Decoder::new(told);
     let count = list.array()?.ok_or_else(|| decode::Error::message("a list without its length"))?;
     if count > most as u64 {
-        return Err(decode::Error::message("more accounts than there can be members"));
+        return Err(decode::Error::message("more member records than the limit allows"));
     }
     let (mut again, first) = (list.clone(), from.checked_rem(count).unwrap_or_default());
     let rest = (0..count).map(move |_| list.decode()).skip(usize::try_from(first).unwrap_or(usize::MAX));
