@@ -203,8 +203,7 @@ mod tests {
             resolve([("join-only", "maybe")]).unwrap_err(),
             "--join-only \"maybe\" is neither true nor false"
         );
-        let expected =
-            "--cluster-id \"x\" is not a valid cluster id: write a UUID as `chronik-agent bootstrap` prints it";
+        let expected = "--cluster-id \"x\" is not a valid cluster id: write a UUID as `chronik-agent bootstrap` prints it";
         assert_eq!(resolve([("cluster-id", "x")]).unwrap_err(), expected);
     }
 

@@ -204,8 +204,12 @@ impl Provider {
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        let late =
-            || Failure::new(FailureKind::Unavailable, &format!("timed out: not all result pages were received within {POLL_TIMEOUT:?}"));
+        let late = || {
+            Failure::new(
+                FailureKind::Unavailable,
+                &format!("timed out: not all result pages were received within {POLL_TIMEOUT:?}"),
+            )
+        };
         let seeds = timeout(POLL_TIMEOUT, Box::pin(self.poll())).await.unwrap_or_else(|_| Err(late()));
         answer(seeds)
     }

@@ -69,9 +69,7 @@ pub(crate) fn fault(ip: IpAddr) -> Option<&'static str> {
         }
         IpAddr::V4(ip) if ip.is_broadcast() => Some("is the broadcast address"),
         IpAddr::V6(ip) if ip.is_unspecified() => Some("is not a host address"),
-        IpAddr::V6(ip) if ip.is_unicast_link_local() => {
-            Some("is a link-local address without an interface")
-        }
+        IpAddr::V6(ip) if ip.is_unicast_link_local() => Some("is a link-local address without an interface"),
         ip if ip.is_multicast() => Some("is a multicast address"),
         IpAddr::V4(_) | IpAddr::V6(_) => None,
     }
@@ -196,10 +194,7 @@ mod tests {
     #[test]
     fn what_cannot_be_a_seed_is_left_out_with_a_warning() {
         let bad = [
-            (
-                "0.0.0.0:1",
-                "0.0.0.0 is not a host address (DNS filters return it for blocked names): ignored",
-            ),
+            ("0.0.0.0:1", "0.0.0.0 is not a host address (DNS filters return it for blocked names): ignored"),
             ("255.255.255.255:1", "255.255.255.255 is the broadcast address: ignored"),
             ("224.0.0.1:1", "224.0.0.1 is a multicast address: ignored"),
             ("[::]:1", ":: is not a host address: ignored"),

@@ -115,9 +115,11 @@ async fn votes(client: &Client, what: Healthy, output: &mut Output<'_>) -> Resul
     let info: api::Info = client.read_now("/v1/info").await?;
     let mut problems = Vec::new();
     if !(known.established && known.me.is_some_and(|me| me.voter)) {
-        problems
-            .push("the local server is not a voter: \
-                see `chronik-agent bootstrap` and `chronik-agent voters`".to_owned());
+        problems.push(
+            "the local server is not a voter: \
+                see `chronik-agent bootstrap` and `chronik-agent voters`"
+                .to_owned(),
+        );
     }
     if info.config.server.is_some() {
         problems.extend(server_problem(client.read_now("/v1/voters").await?, what));

@@ -73,8 +73,10 @@ pub enum ClientError {
         detail: String,
     },
     /// The response could not be parsed: the address belongs to another program or an incompatible version.
-    #[error("the response from {at} to {path} is not a chronik-agent response: {error}: set the agent's address with \
-        --http")]
+    #[error(
+        "the response from {at} to {path} is not a chronik-agent response: {error}: set the agent's address with \
+        --http"
+    )]
     NotUnderstood {
         /// The agent's address.
         at: HttpAddr,

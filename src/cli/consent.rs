@@ -12,7 +12,10 @@ pub(super) fn is_agreed(yes: bool, output: &mut Output<'_>) -> io::Result<bool> 
     }
     let stdin = io::stdin();
     if !stdin.is_terminal() {
-        writeln!(output.err, "nothing was changed: cannot ask for confirmation without a terminal; pass --yes")?;
+        writeln!(
+            output.err,
+            "nothing was changed: cannot ask for confirmation without a terminal; pass --yes"
+        )?;
         return Ok(false);
     }
     write!(output.err, "Continue? [y/N] ")?;

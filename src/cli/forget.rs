@@ -83,7 +83,10 @@ async fn find(client: &Client, node: &str) -> Result<Result<Vec<(NodeId, String)
         }
         (several, _) => {
             let several: Vec<String> = several.iter().map(|member| named(member).1).collect();
-            Err(format!("several members are called {node:?}: specify one of them by id: {}", several.join(", ")))
+            Err(format!(
+                "several members are called {node:?}: specify one of them by id: {}",
+                several.join(", ")
+            ))
         }
     })
 }

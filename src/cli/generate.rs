@@ -70,8 +70,11 @@ pub(super) fn man(args: ManArgs, mut program: Command, output: &mut Output<'_>) 
 /// The FILES section of the manual: the files that an agent reads and writes.
 const FILES: &[(&str, &str)] = &[
     ("/etc/chronik-agent.toml", "the configuration file that the systemd unit passes with --config"),
-    ("/var/lib/chronik-agent/node.json", "this node's key, votes and persistent state: never copy it or restore it \
-        from a backup"),
+    (
+        "/var/lib/chronik-agent/node.json",
+        "this node's key, votes and persistent state: never copy it or restore it \
+        from a backup",
+    ),
     ("/var/lib/chronik-agent/peers.json", "addresses of the members, for the next start"),
     ("$XDG_STATE_HOME/chronik-agent/", "the state directory for non-root users; change it with --state-dir"),
 ];

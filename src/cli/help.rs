@@ -34,8 +34,12 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
         "--retry-join node-1,node-2,node-3 --bootstrap-expect 3",
         "three servers that find each other by name",
     ),
-    ("", "--check --config /etc/chronik-agent.toml", "shows what the agent would do at startup, and any configuration \
-        problems"),
+    (
+        "",
+        "--check --config /etc/chronik-agent.toml",
+        "shows what the agent would do at startup, and any configuration \
+        problems",
+    ),
     ("members", "members --status failed", "lists failed members; exit code 2 if there are none"),
     (
         "members",

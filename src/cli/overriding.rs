@@ -113,8 +113,11 @@ fn end_override(answer: &OverrideAnswer, output: &mut Output<'_>) -> Result<Outc
     tell_missing(answer, output)?;
     let id = answer.cluster_id;
     if answer.missing.iter().all(|missing| missing.unsaid) {
-        writeln!(output.out, "cluster {id} will be bootstrapped once the same command has been run on those nodes \
-            too")?;
+        writeln!(
+            output.out,
+            "cluster {id} will be bootstrapped once the same command has been run on those nodes \
+            too"
+        )?;
         return Ok(Outcome::Done);
     }
     writeln!(

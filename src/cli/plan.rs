@@ -52,7 +52,9 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
 /// Describes the API token file and which requests require the token.
 fn http_token(config: &Config) -> String {
     match &config.http_token_file {
-        Some(path) => format!("in {}: required for changes, and for all requests from other hosts", path.display()),
+        Some(path) => {
+            format!("in {}: required for changes, and for all requests from other hosts", path.display())
+        }
         None => "none: any user on this host can make changes".to_owned(),
     }
 }
@@ -64,7 +66,11 @@ fn encryption(config: &Config) -> String {
         Some(path) => match key_file::read(path) {
             Ok(keyring) => {
                 let ids: Vec<String> = keyring.ids().map(|id| id.to_string()).collect();
-                format!("keys {} from {}; the first one encrypts outgoing messages", ids.join(", "), path.display())
+                format!(
+                    "keys {} from {}; the first one encrypts outgoing messages",
+                    ids.join(", "),
+                    path.display()
+                )
             }
             Err(error) => error.to_string(),
         },

@@ -89,9 +89,9 @@ fn troubles(agents: &[Origin]) -> Vec<String> {
             let way = from.to.iter().find(|way| way.id == to.id);
             let (name, other) = (&from.name, &to.name);
             troubles.extend(match way.map(|way| way.by) {
-                Some(Some(Transport::Tcp)) => {
-                    Some(format!("{name} reaches {other} only over TCP: open the port for UDP in both directions."))
-                }
+                Some(Some(Transport::Tcp)) => Some(format!(
+                    "{name} reaches {other} only over TCP: open the port for UDP in both directions."
+                )),
                 Some(Some(Transport::Others)) => Some(format!(
                     "{name} reaches {other} only through other agents: open the port for UDP and TCP in both \
                      directions."

@@ -238,8 +238,11 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
         tokio::time::sleep(EVERY).await;
     }
     let timeout = humantime::format_duration(args.timeout);
-    writeln!(output.err, "timed out after {timeout}: the server will continue as the only member as soon as it \
-        starts")?;
+    writeln!(
+        output.err,
+        "timed out after {timeout}: the server will continue as the only member as soon as it \
+        starts"
+    )?;
     Ok(Outcome::TimedOut)
 }
 

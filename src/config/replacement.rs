@@ -26,9 +26,9 @@ impl FromStr for ReplaceFailed {
         if text == "never" {
             return Ok(Self(None));
         }
-        humantime::parse_duration(text)
-            .map(|after| Self(Some(after)))
-            .map_err(|_| "is neither a duration nor `never`: write 10m, or never to disable replacement".to_owned())
+        humantime::parse_duration(text).map(|after| Self(Some(after))).map_err(|_| {
+            "is neither a duration nor `never`: write 10m, or never to disable replacement".to_owned()
+        })
     }
 }
 
@@ -102,9 +102,12 @@ mod tests {
             assert_eq!(text.parse::<ReapAfter>().unwrap().to_string(), text);
         }
         assert_eq!(ReapAfter::default().to_string(), "1day");
-        for (wrong, why) in
-            [("never", "is not a"), ("24", "is not a"), ("9s", "is not between"), ("367days", "is not between")]
-        {
+        for (wrong, why) in [
+            ("never", "is not a"),
+            ("24", "is not a"),
+            ("9s", "is not between"),
+            ("367days", "is not between"),
+        ] {
             assert!(wrong.parse::<ReapAfter>().unwrap_err().starts_with(why), "{wrong}");
         }
     }

@@ -64,7 +64,9 @@ pub(super) fn advertise(text: &str) -> Result<Advertise, String> {
     }
     let (name, port) = split_port(text);
     let port = port
-        .map(|port| port.parse().map_err(|_| format!("has no valid port: `{port}` is not between 1 and 65535")))
+        .map(|port| {
+            port.parse().map_err(|_| format!("has no valid port: `{port}` is not between 1 and 65535"))
+        })
         .transpose()?;
     let port = nonzero(port)?;
     if name.contains('/') {
@@ -132,8 +134,9 @@ pub(super) fn endpoint(text: &str) -> Result<EndpointFlag, String> {
     let (name, addr) = text.split_once('=').ok_or_else(shape)?;
     let name = name.parse().map_err(|error| format!("is not NAME=[HOST]:PORT: {error}"))?;
     let (host, port) = addr.rsplit_once(':').unwrap_or(("", addr));
-    let port =
-        parse_port(port).map_err(|_| format!("has no valid port: `{port}` is not between 1 and 65535"))?.get();
+    let port = parse_port(port)
+        .map_err(|_| format!("has no valid port: `{port}` is not between 1 and 65535"))?
+        .get();
     let host = match host {
         "" => None,
         host => Some(endpoint_host(host, port)?),
@@ -159,7 +162,8 @@ pub(super) fn web_host(text: &str) -> Result<String, String> {
     match text.parse() {
         Ok(Host::Name(_) | Host::Ip(IpAddr::V4(_))) => Ok(text.to_lowercase()),
         Ok(Host::Ip(IpAddr::V6(_))) | Err(_) => {
-            Err("is not a valid host name; write it without scheme and port, such as node-1.example.com".to_owned())
+            Err("is not a valid host name; write it without scheme and port, such as node-1.example.com"
+                .to_owned())
         }
     }
 }

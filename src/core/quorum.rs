@@ -121,8 +121,11 @@ impl Quorum {
             if quorum.status == QuorumStatus::Quorate && quorum.required > 1 {
                 quorum.status = QuorumStatus::Lost;
             }
-            quorum.reasons.push("this agent was paused or cannot reach any peer: its view of the cluster is \
-                stale".to_owned());
+            quorum.reasons.push(
+                "this agent was paused or cannot reach any peer: its view of the cluster is \
+                stale"
+                    .to_owned(),
+            );
         }
         let differing = |reason: &&Reason| matches!(reason, Reason::VotersDiffer { .. });
         if let Some(reason) = founding.remarks.iter().find(differing) {

@@ -233,8 +233,7 @@ fn reason(chosen: &InterfaceAddr, of: usize) -> String {
         Rank::Private => format!("the private address of {name}{others}"),
         Rank::Public => format!("the address of {name}, as there is no private one{others}"),
         Rank::Bridge => {
-            let but =
-                if chosen.is_up { "that looks like a container network" } else { "that has no link" };
+            let but = if chosen.is_up { "that looks like a container network" } else { "that has no link" };
             format!("the address of {name}, though {but}{others}")
         }
         Rank::Loopback => {

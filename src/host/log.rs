@@ -118,9 +118,7 @@ fn write_lines(mut sink: impl Write, entries: &Receiver<Entry>, waiting: &Atomic
 
 /// Returns a warning about dropped lines. It is JSON, which is readable in either log format.
 fn told(lost: u64) -> String {
-    format!(
-        "{{\"level\":\"WARN\",\"message\":\"{lost} log lines were lost: they could not be written\"}}\n"
-    )
+    format!("{{\"level\":\"WARN\",\"message\":\"{lost} log lines were lost: they could not be written\"}}\n")
 }
 
 /// A buffer for one log line, which is queued for writing on drop.

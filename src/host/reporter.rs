@@ -215,7 +215,10 @@ impl Reporter {
                 if snapshot.founding.decision.group().is_some_and(|group| group.recovers)
                     && let Err(error) = self.driver.go_alone().await
                 {
-                    troubles.push(format!("cannot recover as a single-server cluster: {} at {error}", kind.word()));
+                    troubles.push(format!(
+                        "cannot recover as a single-server cluster: {} at {error}",
+                        kind.word()
+                    ));
                 }
                 let report = list.report(cluster, &answer, snapshot);
                 if let Some(report) = report.filter(|_| self.is_to_tell(&list, cluster)) {

@@ -205,7 +205,9 @@ impl Source {
         if self.report.warnings != warnings {
             for warning in warnings {
                 tracing::warn!(
-                    provider, spec, warning,
+                    provider,
+                    spec,
+                    warning,
                     "the seeds are incomplete: see the `warning` field for the fix"
                 );
             }

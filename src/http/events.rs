@@ -31,8 +31,7 @@ const HEARTBEAT: Duration = Duration::from_secs(15);
 
 pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
     if Query::of(&uri, &[])?.poll()?.is_some() {
-        let detail =
-            "`/v1/events` is a stream and does not support long polling: send `Last-Event-ID` instead of `index`";
+        let detail = "`/v1/events` is a stream and does not support long polling: send `Last-Event-ID` instead of `index`";
         return Err(Problem::bad_request(detail.to_owned()));
     }
     let place = api.place_to_wait()?;

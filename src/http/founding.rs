@@ -31,7 +31,8 @@ const ESTABLISHED_SHAPE: &str = r#"send {"cluster_id":"…","config_index":7,"vo
 const OVERRIDE_SHAPE: &str = r#"send {"founders":["…"]} with the ids that `chronik-agent members` lists"#;
 const RESET_SHAPE: &str = r#"send {"i_will_lose_data":false}"#;
 const RESOLVE_SHAPE: &str = r#"send {"keep":"…"} with the id of the cluster to keep"#;
-const VOUCH_SHAPE: &str = r#"send {"gone":"…"} with the id or the address of an agent that is permanently gone"#;
+const VOUCH_SHAPE: &str =
+    r#"send {"gone":"…"} with the id or the address of an agent that is permanently gone"#;
 
 /// The time allowed for live founders to respond to an override, which takes a few messages and one disk write each.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(3);

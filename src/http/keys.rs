@@ -114,7 +114,9 @@ fn row(snapshot: &Snapshot, member: MemberKeys, change: Option<&KeyChange>) -> M
     let name = snapshot.membership.members.get(&id).map(|member| member.name.clone());
     let undone = |keys: &[KeyId]| {
         let late = change.is_some_and(|change| !change.is_done(keys));
-        late.then(|| format!("not done within {} s: check with `chronik-agent keys list`", DONE_WITHIN.as_secs()))
+        late.then(|| {
+            format!("not done within {} s: check with `chronik-agent keys list`", DONE_WITHIN.as_secs())
+        })
     };
     let (keys, error) = match state {
         Ok(KeyState { keys, trouble }) => {

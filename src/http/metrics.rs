@@ -201,8 +201,7 @@ fn members(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
         Some(([("quantile", name)], rtts[at].as_secs_f64()))
     });
     page.gauge("rtt_seconds", help, quantiles)?;
-    let help =
-        "This agent's estimate of the error in its round-trip time predictions; absent before the first probe.";
+    let help = "This agent's estimate of the error in its round-trip time predictions; absent before the first probe.";
     let own = snapshot.myself().and_then(|member| member.coordinate);
     page.gauge("coordinate_error", help, own.map(|own| (NONE, (own.error() * 1000.0).round() / 1000.0)))
 }
@@ -230,11 +229,7 @@ fn bootstrap(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     let decisions = DecisionName::ALL
         .iter()
         .map(|decision| ([("decision", decision.as_str())], u32::from(facts.decision == *decision)));
-    page.gauge(
-        "bootstrap_decision",
-        "1 for the current bootstrap decision, 0 for the others.",
-        decisions,
-    )?;
+    page.gauge("bootstrap_decision", "1 for the current bootstrap decision, 0 for the others.", decisions)?;
     let codes = founding::codes(&snapshot.founding).into_iter().map(|code| ([("code", code)], 1_u32));
     page.gauge("bootstrap_reason", "1 for each active wait, conflict or fault reason code.", codes)?;
     let cluster = facts.cluster_id.map(|id| ([("cluster_id", id.to_string())], 1_u32));
@@ -246,11 +241,7 @@ fn bootstrap(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
             "Whether there is a split brain, or another agent has this agent's id.",
             is_conflict.into(),
         ),
-        (
-            "established",
-            "Whether a server has reported that the cluster exists.",
-            facts.established.into(),
-        ),
+        ("established", "Whether a server has reported that the cluster exists.", facts.established.into()),
         ("config_index", "Index of the latest known voter configuration.", facts.config_index),
     ] {
         page.gauge(name, help, [(NONE, value)])?;
@@ -337,7 +328,11 @@ fn told(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     let writes = snapshot.writes;
     page.counter("state_writes", "Writes of this agent's state file.", [(NONE, writes.ended)])?;
     page.counter("state_writes_failed", "Failed writes of the state file.", [(NONE, writes.failed)])?;
-    page.counter("state_write_seconds", "Total time spent writing the state file.", [(NONE, writes.took.as_secs_f64())])
+    page.counter(
+        "state_write_seconds",
+        "Total time spent writing the state file.",
+        [(NONE, writes.took.as_secs_f64())],
+    )
 }
 
 fn counters(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {

@@ -132,7 +132,10 @@ mod tests {
         for (text, detail) in [
             ("wait=2s", "`wait` needs `index`: send the X-Chronik-Index of the last response with it"),
             ("index=1&wait=11m", "`wait=11m` is too long: wait at most 10m, then repeat the request"),
-            ("index=1&wait=30", "`wait=30` is not a valid duration: write it as 30s, 500ms or 2m, at most 10m"),
+            (
+                "index=1&wait=30",
+                "`wait=30` is not a valid duration: write it as 30s, 500ms or 2m, at most 10m",
+            ),
             (
                 "index=-1",
                 "`index=-1` is not a valid index: send the X-Chronik-Index of the last response, or leave it out",

@@ -64,7 +64,7 @@ fn members() -> Vec<Route> {
             "which members can reach each other over UDP or TCP, as reported by each agent",
             reachability::get,
         )
-            .answers::<api::reachability::Reachability>(),
+        .answers::<api::reachability::Reachability>(),
         get("/v1/self", "this agent: its id, addresses and server", about::myself)
             .answers::<api::former_id::SelfResponse>()
             .polls(),
@@ -80,8 +80,12 @@ fn members() -> Vec<Route> {
         )
         .takes::<api::founding::EstablishedRequest>()
         .answers::<api::founding::Bootstrap>(),
-        delete("/v1/bootstrap/established", "the server retracts its report that the cluster exists", founding::retract)
-            .answers::<api::founding::Bootstrap>(),
+        delete(
+            "/v1/bootstrap/established",
+            "the server retracts its report that the cluster exists",
+            founding::retract,
+        )
+        .answers::<api::founding::Bootstrap>(),
         post(
             "/v1/bootstrap/override",
             "force a bootstrap with the given founders, overriding the agent's decision",
@@ -96,9 +100,13 @@ fn members() -> Vec<Route> {
         )
         .takes::<api::founding::ResetRequest>()
         .answers::<api::founding::ResetResponse>(),
-        post("/v1/bootstrap/resolve", "resolve a split brain by choosing which cluster to keep", founding::resolve)
-            .takes::<api::founding::ResolveRequest>()
-            .answers::<api::founding::Bootstrap>(),
+        post(
+            "/v1/bootstrap/resolve",
+            "resolve a split brain by choosing which cluster to keep",
+            founding::resolve,
+        )
+        .takes::<api::founding::ResolveRequest>()
+        .answers::<api::founding::Bootstrap>(),
         post("/v1/bootstrap/vouch", "declare that an agent is permanently gone", founding::vouch)
             .takes::<api::founding::VouchRequest>()
             .answers::<api::founding::Bootstrap>(),
@@ -167,36 +175,32 @@ fn routes() -> Vec<Route> {
             "recent events as they are logged and passed to --on hooks, with suggested actions",
             notices::get,
         )
-            .answers::<api::notices::Notices>()
-            .polls(),
+        .answers::<api::notices::Notices>()
+        .polls(),
         get("/v1/events", "changes as Server-Sent Events", events::get).writes("text/event-stream"),
         get("/v1/info", "version, configuration, limits, encryption and counters", about::info)
             .answers::<api::Info>()
             .polls(),
-        get("/v1/config", "each setting with its source, and the changes that require a restart", configuration::get)
-            .answers::<api::configuration::Configuration>(),
+        get(
+            "/v1/config",
+            "each setting with its source, and the changes that require a restart",
+            configuration::get,
+        )
+        .answers::<api::configuration::Configuration>(),
         post(
             "/v1/config/reload",
             "reload the --config file, the API token, the gossip keys and provider secrets, as on SIGHUP",
             configuration::reload,
         )
         .answers::<api::configuration::Changed>(),
-        post(
-            "/v1/config/set",
-            "change tags and the log level until the agent restarts",
-            configuration::set,
-        )
-        .takes::<api::configuration::SetRequest>()
-        .answers::<api::configuration::Changed>(),
+        post("/v1/config/set", "change tags and the log level until the agent restarts", configuration::set)
+            .takes::<api::configuration::SetRequest>()
+            .answers::<api::configuration::Changed>(),
         post("/v1/join", "contact these addresses now, and keep them as seeds", act::join)
             .takes::<api::JoinRequest>()
             .answers::<api::JoinAnswer>(),
-        post(
-            "/v1/leave",
-            "leave the gossip cluster gracefully and stop the agent",
-            act::leave,
-        )
-        .answers::<api::LeaveAnswer>(),
+        post("/v1/leave", "leave the gossip cluster gracefully and stop the agent", act::leave)
+            .answers::<api::LeaveAnswer>(),
         get("/v1/keys", "the ids of every member's gossip keys", keys::list)
             .answers::<api::keys::KeysAnswer>(),
         post(
@@ -211,8 +215,8 @@ fn routes() -> Vec<Route> {
             "make every member send with this gossip key; all members must already have it",
             keys::use_key,
         )
-            .takes::<api::keys::KeyIdRequest>()
-            .answers::<api::keys::KeysAnswer>(),
+        .takes::<api::keys::KeyIdRequest>()
+        .answers::<api::keys::KeysAnswer>(),
         post("/v1/keys/remove", "remove this gossip key from every member", keys::remove)
             .takes::<api::keys::KeyIdRequest>()
             .answers::<api::keys::KeysAnswer>(),
@@ -222,7 +226,11 @@ fn routes() -> Vec<Route> {
             "succeeds if the API is responding and the agent is not leaving; does not check quorum",
             about::readyz,
         ),
-        get("/metrics", "metrics in Prometheus format, or OpenMetrics if the client accepts it", metrics::get),
+        get(
+            "/metrics",
+            "metrics in Prometheus format, or OpenMetrics if the client accepts it",
+            metrics::get,
+        ),
         get("/openapi.json", "this API as an OpenAPI document", openapi).answers::<serde_json::Value>(),
         get("/ui", "a live status page for the browser", ui::get).writes("text/html"),
     ]);
@@ -252,8 +260,10 @@ pub(super) fn router(api: Api) -> Router {
 }
 
 fn unknown_path(path: &str, paths: &[&str]) -> Problem {
-    let remedy = nearest(path, paths.iter().copied())
-        .map_or_else(|| format!("valid paths are {}", paths.join(", ")), |near| format!("did you mean {near}?"));
+    let remedy = nearest(path, paths.iter().copied()).map_or_else(
+        || format!("valid paths are {}", paths.join(", ")),
+        |near| format!("did you mean {near}?"),
+    );
     Problem::new(StatusCode::NOT_FOUND, format!("there is nothing at {path}: {remedy}"))
 }
 

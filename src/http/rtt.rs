@@ -32,7 +32,10 @@ fn rtt(snapshot: &Snapshot, from: Option<&str>, to: Option<&str>) -> Result<Rtt,
     let from = match from {
         Some(from) => find(snapshot, "from", from)?,
         None => snapshot.myself().ok_or_else(|| {
-            Problem::new(StatusCode::SERVICE_UNAVAILABLE, "this agent is not in its own member list yet: retry")
+            Problem::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "this agent is not in its own member list yet: retry",
+            )
         })?,
     };
     let to = find(snapshot, "to", to)?;

@@ -32,8 +32,7 @@ use crate::{
     snapshot::Snapshot,
 };
 
-const RECOVER_SHAPE: &str =
-    r#"send {"keep":"…","i_will_lose_data":true} to the agent of the server to keep"#;
+const RECOVER_SHAPE: &str = r#"send {"keep":"…","i_will_lose_data":true} to the agent of the server to keep"#;
 const SHAPE: &str = r#"send {"node":"…"} with an agent's or a member's id or name"#;
 /// The timeout for a response from the leader's agent. It covers 4 s to poll its server, 3 s to check the members and 5
 /// s to apply a change.
@@ -99,7 +98,10 @@ fn recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -> Resu
     if former_id::resolve_text(&snapshot.membership, &request.keep) != me.id.to_string()
         && request.keep != me.name.as_str()
     {
-        return Err(format!("this is the agent of {}: run the command on the agent of {}", me.name, request.keep));
+        return Err(format!(
+            "this is the agent of {}: run the command on the agent of {}",
+            me.name, request.keep
+        ));
     }
     let cluster = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.established);
     let cluster = cluster.ok_or("no cluster is established here: see `chronik-agent bootstrap`")?;
@@ -168,7 +170,9 @@ async fn wish(api: &Api, verb: Verb, request: WishRequest) -> Result<Response, P
 
 fn seen(snapshot: &Snapshot) -> Result<&Seen, Problem> {
     snapshot.server.as_deref().ok_or_else(|| {
-        Problem::conflict(&"this agent has no server driver: start it with --server, or use an agent that has one")
+        Problem::conflict(
+            &"this agent has no server driver: start it with --server, or use an agent that has one",
+        )
     })
 }
 

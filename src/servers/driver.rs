@@ -229,7 +229,9 @@ impl MemberChange {
         match self {
             Self::Remove { member, gone } => Ok((member, gone)),
             Self::Admit { .. } | Self::Promote { .. } | Self::Swap { .. } | Self::Move { .. } => {
-                Err(Fault::Refused("servers of this kind join automatically; only removal is supported".to_owned()))
+                Err(Fault::Refused(
+                    "servers of this kind join automatically; only removal is supported".to_owned(),
+                ))
             }
         }
     }

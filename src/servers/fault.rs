@@ -46,9 +46,7 @@ pub enum Fault {
     #[error("gave no usable reply ({0}): fix that, or check the kind and address in --server")]
     NotUnderstood(String),
     /// Two responses in the same poll came from different servers, as happens behind a load balancer.
-    #[error(
-        "answered for two servers, {0} and {1}: set --server to the local server, not a load balancer"
-    )]
+    #[error("answered for two servers, {0} and {1}: set --server to the local server, not a load balancer")]
     TwoServers(String, String),
     /// A hook reported that the server is down, or failed to make a change.
     #[error("failed ({0}): run it by hand, with the same standard input")]

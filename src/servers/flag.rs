@@ -123,7 +123,9 @@ impl FromStr for ServerFlag {
             let all = words.join(", ");
             match nearest(word, words) {
                 Some(near) => format!("is not a known kind of server: did you mean `{near}`?"),
-                None => format!("is not a known kind of server: write KIND or KIND=URL, where KIND is one of {all}"),
+                None => format!(
+                    "is not a known kind of server: write KIND or KIND=URL, where KIND is one of {all}"
+                ),
             }
         })?;
         let place = place.or(kind.facts().default_url).unwrap_or_default();
@@ -166,7 +168,9 @@ mod tests {
         let kinds = "where KIND is one of chronik, etcd, nats, rabbitmq, redis, zookeeper, hooks";
         assert!(flag("sql").unwrap_err().ends_with(kinds));
         assert_eq!(flag("hooks=/etc/hooks").unwrap(), "hooks=/etc/hooks");
-        assert!(flag("hooks").unwrap_err().starts_with("needs an absolute directory") && flag("hooks=x").is_err());
+        assert!(
+            flag("hooks").unwrap_err().starts_with("needs an absolute directory") && flag("hooks=x").is_err()
+        );
         assert_eq!(flag("zookeeper").unwrap(), "zookeeper=127.0.0.1:2181");
         assert_eq!(flag("zookeeper=tls://zk1:2281").unwrap(), "zookeeper=tls://zk1:2281");
         assert!(
@@ -174,6 +178,8 @@ mod tests {
                 .unwrap_err()
                 .ends_with("write HOST:PORT, such as 127.0.0.1:2181")
         );
-        assert!(flag("etcd=db1").unwrap_err().starts_with("has an invalid URL `db1`: write http://HOST:PORT"));
+        assert!(
+            flag("etcd=db1").unwrap_err().starts_with("has an invalid URL `db1`: write http://HOST:PORT")
+        );
     }
 }

@@ -39,8 +39,11 @@ impl Url {
     /// Fails if the URL is invalid. The message is worded to follow the flag's value.
     pub(super) fn read(text: &str, schemes: Schemes) -> Result<Self, String> {
         let Schemes { plain, secure, port } = schemes;
-        let shape =
-            || format!("has an invalid URL `{text}`: write {plain}://HOST:PORT, such as {plain}://127.0.0.1:{port}");
+        let shape = || {
+            format!(
+                "has an invalid URL `{text}`: write {plain}://HOST:PORT, such as {plain}://127.0.0.1:{port}"
+            )
+        };
         let (is_secure, rest) = match text.split_once("://") {
             Some((scheme, rest)) if scheme == plain => (false, rest),
             Some((scheme, rest)) if scheme == secure => (true, rest),
@@ -110,7 +113,10 @@ mod tests {
             ["127.0.0.1:2379", "ftp://a:1", "http://a", "http://a:0", "http://a:1/v3", "http://u:p@a:1", ""]
         {
             let error = text.parse::<Url>().unwrap_err();
-            assert!(error.starts_with(&format!("has an invalid URL `{text}`: write http://HOST:PORT")), "{error}");
+            assert!(
+                error.starts_with(&format!("has an invalid URL `{text}`: write http://HOST:PORT")),
+                "{error}"
+            );
         }
     }
 }

@@ -182,7 +182,8 @@ impl ZooKeeper {
         };
         let (joining, leaving) = match change {
             MemberChange::Admit { address, endpoints, number, votes, .. } => {
-                let number = number.ok_or_else(|| refused("the joining server has not been assigned a server id"))?;
+                let number =
+                    number.ok_or_else(|| refused("the joining server has not been assigned a server id"))?;
                 let newcomer =
                     list.newcomer(number, address, endpoints, *votes).map_err(|it| refused(&it))?;
                 (Some(newcomer), None)

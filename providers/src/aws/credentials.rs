@@ -197,13 +197,13 @@ impl Places<'_> {
     async fn web_identity(&self) -> Result<Option<Credentials>, Failure> {
         let Some(path) = variable("AWS_WEB_IDENTITY_TOKEN_FILE") else { return Ok(None) };
         if variable("AWS_ROLE_ARN").is_none() {
-            let sentence =
-                format!("AWS_WEB_IDENTITY_TOKEN_FILE={path} also needs a role: set AWS_ROLE_ARN");
+            let sentence = format!("AWS_WEB_IDENTITY_TOKEN_FILE={path} also needs a role: set AWS_ROLE_ARN");
             return Err(Failure::new(FailureKind::Rejected, &sentence));
         }
         check_file("AWS_WEB_IDENTITY_TOKEN_FILE", &path)?;
         let provider = WebIdentityTokenCredentialsProvider::builder().configure(&self.config()).build();
-        let place = format!("{}, called with the token from AWS_WEB_IDENTITY_TOKEN_FILE,", self.settings.sts());
+        let place =
+            format!("{}, called with the token from AWS_WEB_IDENTITY_TOKEN_FILE,", self.settings.sts());
         ask(&place, &provider).await.map(Result::ok)
     }
 
@@ -235,7 +235,9 @@ fn environment() -> Result<Credentials, Option<String>> {
     let id = variable("AWS_ACCESS_KEY_ID");
     let secret = variable("AWS_SECRET_ACCESS_KEY").or_else(|| variable("SECRET_ACCESS_KEY"));
     let token = variable("AWS_SESSION_TOKEN");
-    let half = |set, missing| Err(Some(format!("{set} is set, but the credentials are incomplete: set {missing} too")));
+    let half = |set, missing| {
+        Err(Some(format!("{set} is set, but the credentials are incomplete: set {missing} too")))
+    };
     match (id, secret, &token) {
         (Some(id), Some(secret), _) => {
             let [id, secret] = [id, secret].map(|half| half.trim().to_owned());
@@ -267,10 +269,10 @@ async fn ask(place: &str, provider: &impl ProvideCredentials) -> Result<Said, Fa
     let text = chain(&error);
     match error {
         CredentialsError::CredentialsNotLoaded(_) => Ok(Err(text.trim_start_matches(NOT_ENABLED).to_owned())),
-        CredentialsError::InvalidConfiguration(_) => {
-            fail(Rejected, &format!("is misconfigured ({text})"))
+        CredentialsError::InvalidConfiguration(_) => fail(Rejected, &format!("is misconfigured ({text})")),
+        _ if REFUSALS.iter().any(|code| text.contains(code)) => {
+            fail(Rejected, &format!("refused the request ({text})"))
         }
-        _ if REFUSALS.iter().any(|code| text.contains(code)) => fail(Rejected, &format!("refused the request ({text})")),
         _ => fail(Unavailable, &format!("returned no credentials ({text})")),
     }
 }

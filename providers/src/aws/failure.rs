@@ -231,8 +231,11 @@ fn kind_of(code: &str, status: u16, message: &str, service: Service) -> Meaning 
             (Throttled, Keep, "the account makes too many requests")
         }
         _ => {
-            let (kind, fault) =
-                if status >= 500 { (Unavailable, "reported a server error") } else { (Rejected, "refused the request") };
+            let (kind, fault) = if status >= 500 {
+                (Unavailable, "reported a server error")
+            } else {
+                (Rejected, "refused the request")
+            };
             return Meaning { kind, session: Keep, sentence: format!("{} {fault}", service.name()).into() };
         }
     };

@@ -223,7 +223,8 @@ mod tests {
     fn one_private_v4_and_no_public_one() {
         assert_eq!(seeds(AddrType::PrivateV4), (vec!["10.0.0.1:7946".to_owned()], vec![]));
         let none = "2 of 2 instances have no public_v4 address; 2 of them have an IPv6 address: \
-         addr_type=public_v6 selects those".to_owned();
+         addr_type=public_v6 selects those"
+            .to_owned();
         assert_eq!(seeds(AddrType::PublicV4), (vec![], vec![none]));
     }
 }

@@ -100,7 +100,10 @@ mod tests {
             (format!("echo {secret} >&2; exit 3"), "failed (exit status: 3)"),
             (format!("echo {secret}"), "printed invalid JSON: line 1, column 1"),
             ("echo '{}'".to_owned(), "printed no `\"Version\": 1`"),
-            (format!("echo '{{\"Version\":1,\"SecretAccessKey\":\"{secret}\"}}'"), "printed no `AccessKeyId`"),
+            (
+                format!("echo '{{\"Version\":1,\"SecretAccessKey\":\"{secret}\"}}'"),
+                "printed no `AccessKeyId`",
+            ),
             (
                 "echo '{\"Version\":1,\"AccessKeyId\":\"a\",\"SecretAccessKey\":\"b\",\"Expiration\":\"x\"}'"
                     .to_owned(),

@@ -313,7 +313,11 @@ fn endpoint(keys: &mut Keys) -> Result<Option<String>, SpecError> {
     if is_good {
         Ok(Some(url))
     } else {
-        Err(keys.bad_value("endpoint", &url, "is not a valid endpoint: write https://HOST[:PORT][/PATH] or http://…"))
+        Err(keys.bad_value(
+            "endpoint",
+            &url,
+            "is not a valid endpoint: write https://HOST[:PORT][/PATH] or http://…",
+        ))
     }
 }
 
@@ -356,7 +360,8 @@ fn page_size(keys: &mut Keys) -> Result<i32, SpecError> {
     };
     let size = text.parse().ok().filter(|size| (MIN_PAGE_SIZE..=MAX_PAGE_SIZE).contains(size));
     size.ok_or_else(|| {
-        let remedy = format!("is not a valid EC2 page size: use a number from {MIN_PAGE_SIZE} to {MAX_PAGE_SIZE}");
+        let remedy =
+            format!("is not a valid EC2 page size: use a number from {MIN_PAGE_SIZE} to {MAX_PAGE_SIZE}");
         keys.bad_value("page_size", &text, remedy)
     })
 }

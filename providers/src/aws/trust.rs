@@ -34,7 +34,8 @@ impl Trust {
         let pem = crate::text::read_bytes(std::path::Path::new(&path), crate::text::PEM_LIMIT);
         let pem = pem.map_err(|e| fault(format!("cannot be read: {e}")))?;
         let certificates = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
-        let certificates = certificates.map_err(|e| fault(format!("is not a valid certificate bundle: {e}")))?;
+        let certificates =
+            certificates.map_err(|e| fault(format!("is not a valid certificate bundle: {e}")))?;
         let bad = certificates.iter().position(|der| webpki::anchor_from_trusted_cert(der).is_err());
         match bad {
             Some(position) => {

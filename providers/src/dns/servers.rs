@@ -244,7 +244,8 @@ impl Course {
             return Some(Answer::Absent(absence));
         }
         let only_empty = self.any_empty && self.awaited.is_empty();
-        let only_empty = only_empty && self.complaints.values().all(|said| said == "returned an empty response");
+        let only_empty =
+            only_empty && self.complaints.values().all(|said| said == "returned an empty response");
         only_empty.then_some(Answer::Absent(Absence::Records))
     }
 }

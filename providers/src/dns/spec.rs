@@ -76,8 +76,8 @@ impl Records {
             return Err(keys.bad_value("name", &text, remedy));
         }
         text.parse::<HostName>().map_err(|e| keys.bad_value("name", &text, e))?;
-        let mut name =
-            Name::from_ascii(&text).map_err(|e| keys.bad_value("name", &text, format!("is not a valid DNS name: {e}")))?;
+        let mut name = Name::from_ascii(&text)
+            .map_err(|e| keys.bad_value("name", &text, format!("is not a valid DNS name: {e}")))?;
         name.set_fqdn(true);
         let query = match keys.take_port()? {
             None if is_service(&text) => Query::Service(name),

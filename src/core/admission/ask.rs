@@ -153,7 +153,9 @@ impl fmt::Display for Note {
             Self::NoQuorumUntilUp(name) => {
                 write!(f, "from this step until the server of {name} runs, the cluster has no quorum")
             }
-            Self::VoteAfter(wait) => write!(f, "it cannot be promoted until this is resolved: {}", wait.sentence()),
+            Self::VoteAfter(wait) => {
+                write!(f, "it cannot be promoted until this is resolved: {}", wait.sentence())
+            }
             Self::AddAfterwards(name) => {
                 write!(f, "no gossip key is set, so run `chronik-agent voters add {name}` after this step")
             }

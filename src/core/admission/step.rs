@@ -100,7 +100,9 @@ impl fmt::Display for Change {
                 write!(f, "remove {member}, which was admitted but is not running")
             }
             Self::Remove(member, Removal::Gone) => write!(f, "remove {member}, which is gone"),
-            Self::Remove(member, Removal::Leaves) => write!(f, "remove {member}, which is leaving permanently"),
+            Self::Remove(member, Removal::Leaves) => {
+                write!(f, "remove {member}, which is leaving permanently")
+            }
             Self::Remove(member, Removal::Asked) => write!(f, "remove {member}"),
             Self::RemoveAndPromote { voter, learner } => {
                 write!(f, "remove {voter} and promote {learner}, in one change")

@@ -445,7 +445,10 @@ fn a_refusal_says_why_and_what_to_do() {
     assert!(refused(|agent| agent.server = Beside::Begun).contains("empty its data directory"));
     let mut learner = look(ETCD, 3, 0);
     add(&mut learner, 3, false, Seen::CaughtUp);
-    assert!(ask(&learner, &Ask::Replace(member(3))).starts_with("refused: d is not a voter, so it cannot be replaced"));
+    assert!(
+        ask(&learner, &Ask::Replace(member(3)))
+            .starts_with("refused: d is not a voter, so it cannot be replaced")
+    );
 }
 
 #[test]

@@ -84,7 +84,10 @@ mod tests {
         );
         let advice = "is even and tolerates no more failures than 3: give --voters 3 or --voters 5";
         assert_eq!(error.advice(), advice);
-        assert_eq!(InvalidVoterCount::Zero.advice(), "would leave no voters: give an odd number, or leave it out");
+        assert_eq!(
+            InvalidVoterCount::Zero.advice(),
+            "would leave no voters: give an odd number, or leave it out"
+        );
         assert_eq!(VoterCount::try_from(0), Err(InvalidVoterCount::Zero));
         assert_eq!(VoterCount::try_from(5).map(VoterCount::get), Ok(5));
     }

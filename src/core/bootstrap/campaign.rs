@@ -205,8 +205,12 @@ impl Campaign {
         let quorum = self.is_relaxed && accepted.len() >= terms.quorum();
         let is_chosen = all || quorum;
         let proof = is_chosen.then(|| Certificate::new(founding.clone(), accepted.values().cloned()))?;
-        proof.inspect_err(|error| tracing::error!(%error, "the chosen initial configuration has no valid \
-            certificate")).ok()
+        proof
+            .inspect_err(|error| {
+                tracing::error!(%error, "the chosen initial configuration has no valid \
+            certificate")
+            })
+            .ok()
     }
 }
 

@@ -71,8 +71,10 @@ pub enum Unproven {
     #[error("its acceptances are not all for the same ballot, bootstrap settings and initial configuration")]
     Mixed,
     /// The configuration does not match its id or its bootstrap settings.
-    #[error("its id does not match its digest, or it does not match the bootstrap settings under which it was \
-        accepted")]
+    #[error(
+        "its id does not match its digest, or it does not match the bootstrap settings under which it was \
+        accepted"
+    )]
     NotGenuine,
     /// Too few eligible servers accepted the configuration. The fields are the actual and the required number.
     #[error("too few servers have accepted it: {0} of {1}")]

@@ -75,8 +75,10 @@ pub enum VouchRefused {
     #[error("{0} is alive, so it cannot be declared gone: stop it first, and then retry")]
     Alive(Gone),
     /// The node or address does not count towards the server limit.
-    #[error("{0} is not a server or seed that counts towards bootstrap here: `chronik-agent bootstrap` lists those \
-        that do")]
+    #[error(
+        "{0} is not a server or seed that counts towards bootstrap here: `chronik-agent bootstrap` lists those \
+        that do"
+    )]
     NotCounted(Gone),
 }
 

@@ -164,7 +164,10 @@ impl Parts {
             }
             Output::Notice(OwnedNotification::Idle) => self.joining.plan_now(&facts!(self, now), out),
             Output::Notice(OwnedNotification::Rejoin(me)) => {
-                tracing::info!(bump = me.bump(), "peers declared this node failed; it has renewed its identity");
+                tracing::info!(
+                    bump = me.bump(),
+                    "peers declared this node failed; it has renewed its identity"
+                );
                 // This node was isolated or paused, so discard its failure declarations by restarting the engine.
                 self.agenda.put_after_rumours(Action::Renew { me, there: vec![] });
             }

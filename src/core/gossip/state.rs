@@ -301,7 +301,9 @@ impl SharedState {
                 state.is_partial = true;
             } else if is_news(&life) {
                 let goodbye = reader.goodbye(life, Seal::from_bytes(seal));
-                state.left.push(goodbye.ok_or_else(|| failed(&"a leave message that its node has not signed"))?);
+                state
+                    .left
+                    .push(goodbye.ok_or_else(|| failed(&"a leave message that its node has not signed"))?);
             }
         }
         let mut verified = state.left.len();

@@ -26,7 +26,8 @@ pub(super) struct Alarm {
 
 impl Alarm {
     pub(super) fn new() -> Self {
-        let timer = kernel_timer().inspect_err(|error| tracing::debug!(%error, "cannot create a kernel timer"));
+        let timer =
+            kernel_timer().inspect_err(|error| tracing::debug!(%error, "cannot create a kernel timer"));
         Self { timer: timer.ok(), set: None }
     }
 

@@ -44,7 +44,9 @@ pub(super) async fn ask(
             match sources(&now.config, &mut rng) {
                 Ok(next) => break next,
                 // Unlikely: the reload validated these specs a moment ago.
-                Err(error) => tracing::error!("cannot reload the seed providers; keeping the current ones: {error}"),
+                Err(error) => {
+                    tracing::error!("cannot reload the seed providers; keeping the current ones: {error}")
+                }
             }
         };
         tasks.shutdown().await;

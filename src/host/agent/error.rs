@@ -41,7 +41,9 @@ pub enum AgentError {
     #[error("{0}")]
     Io(#[from] io::Error),
     /// A second signal interrupted the graceful leave.
-    #[error("stopped by a second signal before the leave was announced; other members will mark this node as failed")]
+    #[error(
+        "stopped by a second signal before the leave was announced; other members will mark this node as failed"
+    )]
     Aborted,
     /// A task exited unexpectedly.
     #[error("the {0} task exited unexpectedly; this is a bug in the agent, please report it")]

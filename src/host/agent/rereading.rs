@@ -111,7 +111,9 @@ fn check(used: &Config, sources: &Sources, wanted: Wanted) -> Result<Checked, St
 /// Logs one line per change, or the error.
 fn tell(changed: &Answered) {
     match changed {
-        Ok(changes) if changes.is_empty() => tracing::info!("reloaded the configuration: nothing has changed"),
+        Ok(changes) if changes.is_empty() => {
+            tracing::info!("reloaded the configuration: nothing has changed")
+        }
         Ok(changes) => {
             for change in changes {
                 if change.waits {

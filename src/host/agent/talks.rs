@@ -99,7 +99,9 @@ impl Talks {
     fn hand_on(&mut self, wished: Wished, machine: &mut Machine, now: Instant) {
         let Err(refused) = self.reporter.try_send(wished) else { return };
         let text = match refused {
-            mpsc::error::TrySendError::Full(_) => "too many membership change requests are queued: retry in a moment",
+            mpsc::error::TrySendError::Full(_) => {
+                "too many membership change requests are queued: retry in a moment"
+            }
             mpsc::error::TrySendError::Closed(_) => {
                 "this agent has no --server: run the command on an agent that has one, or restart this agent with \
                  --server"

@@ -80,7 +80,9 @@ impl Admitting {
         };
         match answer {
             Err(refused) => granted(Verdict::Refused, refused.to_string()),
-            Ok(Asked::Done) => granted(Verdict::Done, "the cluster is already in the requested state".to_owned()),
+            Ok(Asked::Done) => {
+                granted(Verdict::Done, "the cluster is already in the requested state".to_owned())
+            }
             Ok(Asked::Waits(wait)) => granted(Verdict::Waits, wait.sentence()),
             Ok(Asked::Does(plan)) => {
                 let newcomer = matches!(plan.step.change, Change::Remove(..))
@@ -123,7 +125,9 @@ fn understood(verb: Verb, node: &str, look: &Look) -> Understood {
         (Verb::Remove | Verb::Replace, [_, _, ..], _) => {
             let all: Vec<String> = members.iter().map(|(id, _)| id.to_string()).collect();
             let all = all.join(", ");
-            refuse(format!("several members are called {node:?}: specify one by the part after the `/` in {all}"))
+            refuse(format!(
+                "several members are called {node:?}: specify one by the part after the `/` in {all}"
+            ))
         }
         (Verb::Remove, [], _) if !agents.is_empty() => {
             let text = format!("{node} is not in the cluster configuration");

@@ -120,8 +120,9 @@ impl List {
         });
         let clients = if is_for_one_host { clients.to_owned() } else { port(clients) };
         let place = place(&format!("{address}:{}", port(elections)));
-        let place =
-            place.ok_or_else(|| format!("the joining agent advertises an invalid address: {address} or {elections}"))?;
+        let place = place.ok_or_else(|| {
+            format!("the joining agent advertises an invalid address: {address} or {elections}")
+        })?;
         // A client address in the line opens a plain port, which a TLS-only ensemble must not get.
         Ok(Server { id: number, places: vec![place], votes, clients: self.client_port.map(|_| clients) })
     }
@@ -144,8 +145,8 @@ impl Server {
     pub(super) fn moved(self, address: &str) -> Result<Self, String> {
         let before = self.places.first();
         let elections = before.map_or(0, |place| place.elections);
-        let place =
-            place(&format!("{address}:{elections}")).ok_or_else(|| format!("{address} is not a valid HOST:PORT"))?;
+        let place = place(&format!("{address}:{elections}"))
+            .ok_or_else(|| format!("{address} is not a valid HOST:PORT"))?;
         let clients = self.clients.map(|clients| {
             let at = clients.parse::<Address>().ok().filter(|at| before.is_some_and(|it| it.host == at.host));
             at.and_then(|at| at.port).map_or(clients, |port| authority(&place.host, port.get()))

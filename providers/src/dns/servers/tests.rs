@@ -217,7 +217,10 @@ async fn when_nobody_has_records() {
             ),
         ),
         (vec![Code(BADVERS)], nobody("127.0.0.1:1 says BADVERS")),
-        (vec![Cut], nobody("127.0.0.1:1 sent a truncated response and the TCP retry failed (connection refused)")),
+        (
+            vec![Cut],
+            nobody("127.0.0.1:1 sent a truncated response and the TCP retry failed (connection refused)"),
+        ),
     ];
     let asked = join_all(rows.iter().map(|(plays, _)| ask(plays))).await;
     for ((plays, outcome), (answer, asked)) in rows.into_iter().zip(asked) {

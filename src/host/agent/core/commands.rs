@@ -18,8 +18,7 @@ use crate::{
 /// Maximum number of concurrent join requests. At 64 addresses each, they fill the list of remembered join addresses.
 const MAX_JOINS: usize = 16;
 /// Error for a join request that exceeds the concurrency limit.
-const TOO_MANY_JOINS: &str =
-    "not contacted: too many join requests are in progress; retry in a few seconds";
+const TOO_MANY_JOINS: &str = "not contacted: too many join requests are in progress; retry in a few seconds";
 
 impl Core {
     /// Returns the channel on which the local server's health is published.
