@@ -35,9 +35,10 @@ const CHECK: [&str; 7] =
 const NODE: &str = "0191b3a0-0000-7000-8000-000000000001";
 
 /// Words that begin an advice behind a colon or a semicolon.
-const VERBS: &str = "add allow ask attest build change check choose close compare correct delete drop empty find free give install \
-    keep leave let look make mount move name open pass put raise remove replace report restart run say see set start stop take \
-    try turn use wait write";
+const VERBS: &str = "add allow append ask assign attest bind build change check choose close compare confirm \
+    connect continue correct delete drop empty find free give install keep leave let look make mount move \
+    name open pass point put raise remove replace report restart retry run say see set specify start stop \
+    take try turn use wait write";
 
 /// A piece of each message, as it stands in the source.
 #[expect(clippy::too_many_lines, reason = "one table")]
@@ -57,22 +58,22 @@ fn rows() -> Vec<(&'static str, Row)> {
         ("; name each founder once", Flags("--founders ID,ID", &["--founders ID"])),
         ("; give each tag one value", Flags("--tag zone=a --tag zone=b", &["--tag zone=b"])),
         ("; give each endpoint one address", Flags("--endpoint a=:1 --endpoint a=:2", &["--endpoint a=:2"])),
-        ("the others take {most}: give fewer", Test("as_many_tags_and_endpoints_as_are_taken")),
+        ("the maximum is {most}: give fewer", Test("as_many_tags_and_endpoints_as_are_taken")),
         (
             "write 10m, or never",
             Flags("--replace-failed soon", &["--replace-failed 10m", "--replace-failed never"]),
         ),
-        ("write 24h, or 7days", Flags("--reap-left soon", &["--reap-left 24h", "--reap-failed 7days"])),
-        ("is no network; write it as", Flags("--advertise 10.0.0.0/x", &["--advertise 127.0.0.0/8"])),
-        ("write the port that others see", Flags("--advertise 10.0.0.1:0", &["--advertise 10.0.0.1:7946"])),
+        ("write 24h or 7days", Flags("--reap-left soon", &["--reap-left 24h", "--reap-failed 7days"])),
+        ("is not a network; write it as", Flags("--advertise 10.0.0.0/x", &["--advertise 127.0.0.0/8"])),
+        ("write the port that peers connect to", Flags("--advertise 10.0.0.1:0", &["--advertise 10.0.0.1:7946"])),
         (
-            "leave the flag out to have one worked out",
+            "leave the flag out to detect one automatically",
             Flags(
                 "--advertise 0.0.0.0",
                 &["", "--advertise 10.0.0.1", "--advertise lo", "--advertise 127.0.0.0/8"],
             ),
         ),
-        ("names no path; write unix:", Flags("--http unix:", &["--http unix:/run/chronik-agent.sock"])),
+        ("has an empty path; write unix:", Flags("--http unix:", &["--http unix:/run/chronik-agent.sock"])),
         (
             "is neither ADDR:PORT nor unix:PATH; write",
             Flags(
@@ -80,28 +81,28 @@ fn rows() -> Vec<(&'static str, Row)> {
                 &["--http 127.0.0.1:7947", "--http [::1]:7947", "--http unix:/run/chronik-agent.sock"],
             ),
         ),
-        ("is no number of voters: write", Flags("--voters x", &["--voters 3", "--voters 5", ""])),
-        ("keeps no voter: give an odd number", Flags("--voters 0", &["--voters 1", ""])),
-        ("is even and bears no more failures", Flags("--voters 4", &["--voters 3", "--voters 5"])),
+        ("is not a valid number of voters: write", Flags("--voters x", &["--voters 3", "--voters 5", ""])),
+        ("would leave no voters: give an odd number", Flags("--voters 0", &["--voters 1", ""])),
+        ("is even and tolerates no more failures", Flags("--voters 4", &["--voters 3", "--voters 5"])),
         (
             "has an IPv6 address without brackets",
             Flags("--endpoint raft=fd00::1:5001", &["--endpoint raft=[fd00::1]:5001"]),
         ),
         (
-            "is no host name; write it without scheme",
+            "is not a valid host name; write it without scheme",
             Flags("--http-allow-host http://node-1.example.com:1", &["--http-allow-host node-1.example.com"]),
         ),
         (
-            "has no level `{word}`; write one of",
+            "has an invalid level `{word}`; write one of",
             Flags("--log-level loud", &["--log-level debug", "--log-level info,chronik_agent=debug"]),
         ),
         (
             "write for instance info,chronik_agent=debug",
             Flags("--log-level chronik_agent=loud", &["--log-level info,chronik_agent=debug"]),
         ),
-        ("is no {}: write {}", Flags("--cluster a/b", &["--cluster a-b_c.D9"])),
+        ("is not a valid {}: write {}", Flags("--cluster a/b", &["--cluster a-b_c.D9"])),
         (
-            "is no number of servers: write 1 to",
+            "is not a valid number of servers: write 1 to",
             Flags("--bootstrap-expect 0", &["--bootstrap-expect 3", "--bootstrap-expect 5", ""]),
         ),
         (
@@ -113,37 +114,37 @@ fn rows() -> Vec<(&'static str, Row)> {
             Flags("--bind eth0", &["--bind 0.0.0.0:7946", "--bind [::]:7946", "--advertise lo"]),
         ),
         (
-            "is no kind of server: write KIND",
+            "is not a known kind of server: write KIND",
             Flags("--server mysql", &["--server etcd", "--server nats=nats://127.0.0.1:4222"]),
         ),
-        ("names no directory from the root on", Flags("--server hooks=x", &["--server hooks=DIR"])),
+        ("needs an absolute directory path", Flags("--server hooks=x", &["--server hooks=DIR"])),
         (
-            "has no URL `{text}`: write {plain}",
+            "has an invalid URL `{text}`: write {plain}",
             Flags("--server nats=x", &["--server nats=nats://127.0.0.1:4222"]),
         ),
         (
-            "has no address `{text}`: write HOST:PORT",
+            "has an invalid address `{text}`: write HOST:PORT",
             Flags("--server zookeeper=x", &["--server zookeeper=127.0.0.1:2181"]),
         ),
         // Flags that do not go together.
         (
-            ": leave out the seeds, or say how many",
+            ": leave out the seeds, or set --bootstrap-expect",
             Flags(
                 "--bootstrap-expect 1 --join 10.0.0.1",
                 &["--bootstrap-expect 1", "--bootstrap-expect 3 --join 10.0.0.1"],
             ),
         ),
         (
-            "joins that one and bootstraps none: leave out one",
+            "and never bootstraps: leave out one",
             Flags("--founders ID --cluster-id ID", &["--founders ID", "--cluster-id ID"]),
         ),
         (
-            "bootstraps none: leave out --join-only",
+            "disables bootstrapping: leave out --join-only",
             Flags("--founders ID --join-only", &["--founders ID", "--join-only"]),
         ),
         (": leave out --bootstrap-expect", Flags("--founders ID --bootstrap-expect 3", &["--founders ID"])),
         (
-            "want the same port: give one of them another",
+            "use the same port: change the port of one",
             Flags(
                 "--http 127.0.0.1:7946 --bind 127.0.0.1:7946",
                 &["--http 127.0.0.1:7947 --bind 127.0.0.1:7946"],
@@ -171,7 +172,7 @@ fn rows() -> Vec<(&'static str, Row)> {
         ("go together: give both, or none", Test("an_etcd_that_wants_certificates_is_asked_by_tls")),
         ("build it with --features tls", Test("an_etcd_that_wants_certificates_is_asked_by_tls")),
         (
-            "cannot be read: {error}; name a file with one line",
+            "cannot be read: {error}; specify a file that contains the token",
             Flags("--http-token-file DIR/none", &["--http-token-file DIR/token"]),
         ),
         ("move it above the first header", Test("a_setting_below_a_table_header_is_reported")),
@@ -181,11 +182,11 @@ fn rows() -> Vec<(&'static str, Row)> {
             Test("the_host_s_name_and_directory_are_taken_unless_others_are_given"),
         ),
         ("nor XDG_STATE_HOME is set; give --state-dir", Test("the_state_dir_follows_who_runs_the_agent")),
-        ("the environment sets nothing by {0}", Test("a_misspelt_variable_is_refused_until_it_is_unset")),
-        ("no flag has the name of this variable", Test("a_misspelt_variable_is_refused_until_it_is_unset")),
+        ("unknown environment variables {0}", Test("a_misspelt_variable_is_refused_until_it_is_unset")),
+        ("unknown environment variable: correct it", Test("a_misspelt_variable_is_refused_until_it_is_unset")),
         ("no interface of that name has a usable", Flags("--advertise nope0", &["--advertise lo"])),
-        ("no address of this host lies in that", Flags("--advertise 203.0.113.0/24", &["--advertise lo"])),
-        ("was found on this host; name one with", Test("otherwise_the_likeliest_address_of_the_family")),
+        ("no address of this host is in that", Flags("--advertise 203.0.113.0/24", &["--advertise lo"])),
+        ("was found on this host; specify one with", Test("otherwise_the_likeliest_address_of_the_family")),
         ("no other address was found; name one with", Test("otherwise_the_likeliest_address_of_the_family")),
         ("this host has no address that others could", Test("an_address_that_comes_late_is_taken_over")),
         ("is in use by another agent{}; stop that one", Test("a_state_directory_has_one_agent")),
@@ -193,19 +194,19 @@ fn rows() -> Vec<(&'static str, Row)> {
             "which is not the agent's: give the agent",
             Test("a_directory_of_other_things_is_left_as_it_is_and_refused"),
         ),
-        ("something that is no directory stands in", Test("a_directory_that_may_not_be_written_to_is_named")),
-        ("that file system has no locks", None),
-        ("that file system does not keep what is", None),
-        ("another agent may run here: choose", Test("a_port_in_use_is_named_with_its_remedy")),
+        ("part of the path is not a valid directory", Test("a_directory_that_may_not_be_written_to_is_named")),
+        ("that file system does not support locks", None),
+        ("that file system does not support durable writes", None),
+        ("another agent may be running here: choose", Test("a_port_in_use_is_named_with_its_remedy")),
         (
-            "this host has no such address: name one",
+            "this host has no such address: specify one",
             Test("an_address_that_is_not_there_yet_is_named_as_that"),
         ),
         ("the socket's buffer is small", None),
-        ("a queue or the table of neighbours", None),
+        ("a queue or the neighbour (ARP) table", None),
         ("a rule of this host's firewall forbids", Test("a_firewall_that_lets_nothing_out_is_named")),
         (
-            "nobody else can be reached from the",
+            "other hosts cannot be reached from the",
             Test("an_agent_that_can_reach_nobody_from_its_address_says_so"),
         ),
         ("this host has no free port for one more", Test("a_host_without_a_free_port_is_named")),
@@ -214,19 +215,19 @@ fn rows() -> Vec<(&'static str, Row)> {
             "make the state directory writable",
             Test("a_full_disk_is_named_with_its_remedy_and_nothing_is_voted_until_there_is_room"),
         ),
-        ("the watchdog is too impatient; raise", None),
+        ("the watchdog timeout is too short; raise", None),
         (
             "but nothing that is sent to its address",
             Test("a_member_that_cannot_be_reached_stays_as_it_is_and_is_told_of_once"),
         ),
         // Listeners of the API.
-        ("another agent answers there; choose", listened()),
+        ("another agent is listening there; choose", listened()),
         ("not permitted to create a socket there", listened()),
         ("not permitted: choose a port above 1023", None),
-        ("something that is no socket is there", listened()),
+        ("the path exists and is not a socket", listened()),
         ("this host has no such address: choose", Test("an_address_in_use_is_told_at_once")),
-        ("whether the socket there is in use", None),
-        ("a listener of the API ended, which is a", None),
+        ("whether the existing socket is in use", None),
+        ("an API listener stopped unexpectedly", None),
         // Other agents.
         (
             "give both agents the same --cluster",
@@ -234,23 +235,22 @@ fn rows() -> Vec<(&'static str, Row)> {
         ),
         ("and this agent has no key: give it", strangers()),
         ("it is not encrypted: give the agent there", strangers()),
-        ("give the port of --bind, not that of --http", Test("joining_the_port_of_the_api_says_so")),
-        ("too many addresses were asked for at once", None),
-        ("too many requests to join are under way", None),
-        ("reaches {other} by TCP alone: open", Test("a_firewall_that_lets_nothing_out_is_named")),
-        ("through others alone: open the port", None),
-        ("and gossip takes up to {MAX_DATAGRAM}", None),
+        ("use the peer's --bind port, not its --http port", Test("joining_the_port_of_the_api_says_so")),
+        ("too many addresses were requested at once", None),
+        ("too many join requests are in progress", None),
+        ("reaches {other} only over TCP: open", Test("a_firewall_that_lets_nothing_out_is_named")),
+        ("only through other agents: open the port", None),
+        ("but gossip needs up to {MAX_DATAGRAM}", None),
         // Keys.
         ("{0} is not in the keyring: install", keys()),
-        ("{0} is the one that sends: use another", keys()),
-        ("key {0} is there twice: name it once", file()),
+        ("{0} is the primary key, used for sending: use another", keys()),
+        ("key {0} is listed twice: name it once", file()),
         ("more than {MAX_KEYS} keys: remove those", file()),
-        ("there are {0} keys in it: give a file", file()),
+        ("the file contains {0} keys: give a file", file()),
         ("keep it in a file that only", Test("keys_are_those_that_the_named_commands_make_and_list")),
-        ("was started without keys: give every", Test("an_agent_without_keys_says_how_to_get_them")),
-        ("not done within {} s: ask for the list", None),
+        ("was started without gossip keys: give every", Test("an_agent_without_keys_says_how_to_get_them")),
         (
-            "not start without it; say it with --voter",
+            "not start without one; set it with --voter",
             Test("a_voter_without_a_number_is_told_until_it_has_one"),
         ),
         // Queries and bodies.
@@ -259,7 +259,7 @@ fn rows() -> Vec<(&'static str, Row)> {
             Request("GET /v1/members?tag=a", "GET /v1/members?tag=zone=a"),
         ),
         (
-            "is no duration: write it as 30s",
+            "is not a valid duration: write it as 30s",
             Request("GET /v1/members?index=0&wait=30", "GET /v1/members?index=0&wait=30s"),
         ),
         (
@@ -271,20 +271,20 @@ fn rows() -> Vec<(&'static str, Row)> {
             Request("GET /v1/members?index=0&index=1", "GET /v1/members?index=0"),
         ),
         ("`from` and `to` are both {}: name two", Test("a_member_that_cannot_be_meant_is_refused")),
-        ("does not see itself yet: ask again", None),
-        ("requests wait for a change already", Test("the_number_of_long_polls_is_bounded")),
-        ("clients have not taken many long answers", None),
+        ("is not in its own member list yet: retry", None),
+        ("requests are already waiting for a change", Test("the_number_of_long_polls_is_bounded")),
+        ("too many large responses are waiting", None),
         (
-            "the value is none: write {}",
+            "invalid value: write {}",
             Request(
                 r#"POST /v1/config/set {"tags":{"zone":"\n"}}"#,
                 r#"POST /v1/config/set {"tags":{"zone":"a"}}"#,
             ),
         ),
-        ("may not ask this agent: use the command line", Test("a_page_of_another_origin_changes_nothing")),
-        ("start it with --http-allow-host and that", Test("a_name_that_is_not_ours_is_misdirected")),
+        ("are not allowed: use the command line", Test("a_page_of_another_origin_changes_nothing")),
+        ("start the agent with --http-allow-host and", Test("a_name_that_is_not_ours_is_misdirected")),
         ("runs inside another program: change", None),
-        ("too many changes at once: ask again", None),
+        ("too many key changes at once: try again", None),
         // The server's report.
         (
             "report {known}, or give this server an",
@@ -315,7 +315,7 @@ fn rows() -> Vec<(&'static str, Row)> {
             ),
         ),
         (
-            "which all announce that endpoint: name it",
+            "which all advertise that endpoint: name it",
             Test("voters_that_announce_the_same_are_told_apart_by_their_ids"),
         ),
         (
@@ -323,48 +323,48 @@ fn rows() -> Vec<(&'static str, Row)> {
             Command("bootstrap complete --voter 1=1", &["bootstrap complete --voter 1=ME"]),
         ),
         // Operators' words.
-        ("say the same at its own agent", Test("an_operator_overrides_and_resets")),
-        ("empty its data directory, and say --i-will", Test("an_operator_overrides_and_resets")),
-        ("cannot write its record: run the override", None),
-        ("{0} is alive, so that it counts: stop it", Test("who_is_alive_is_vouched_for_once_it_is_stopped")),
-        ("say this only of an agent that is gone", None),
+        ("run the same command on its own agent", Test("an_operator_overrides_and_resets")),
+        ("empty its data directory, and pass --i-will", Test("an_operator_overrides_and_resets")),
+        ("cannot write its state to disk: run the override", None),
+        ("{0} is alive, so it cannot be declared gone", Test("who_is_alive_is_vouched_for_once_it_is_stopped")),
+        ("continue only if the agent is permanently gone", None),
         (
-            "several members are called {node:?}: name one by its id",
+            "several members are called {node:?}: specify one of them by id",
             Test("twins_are_told_apart_by_their_ids"),
         ),
         // Voters.
-        ("is an observer, which stands beside no", counted()),
+        ("is an observer, which has no local server", counted()),
         ("agent {0} is not alive: start it first", counted()),
-        ("agent {0} leaves for good: start it again", counted()),
-        ("no blank server waits to take the place", refusals()),
+        ("agent {0} is leaving permanently: restart it", counted()),
+        ("no new server without data is waiting to", refusals()),
         ("start {voter} if it is to stay", Test("a_dead_voter_is_replaced_by_a_joiner_without_a_hand")),
         ("; start those that are not alive", None),
-        ("; see the server's log if this lasts", None),
+        ("; see the server's log if this persists", None),
         (
-            "plan is too old to be carried out: ask",
+            "the plan has expired: ask",
             Test("a_step_needs_the_ticket_of_its_plan_and_each_serves_once"),
         ),
-        ("taken from the agents of voters alone: say", unasked()),
+        ("only accepted from the agents of voters: run", unasked()),
         ("agent {node} is not alive: start it", unasked()),
-        ("name one by what follows the `/` in {all}", unasked()),
-        ("no server is asked here: say it at an agent", unasked()),
-        ("this agent asks no server: start it with", unasked()),
-        ("too many wishes wait here: ask again", None),
-        ("{change}: {error}; ask again in a moment", None),
-        ("gave no answer within {} s: ask again", None),
-        ("names no leader that has an agent: start", recovered()),
-        ("bring its server up alone: use the server's", None),
-        ("this agent is not ready: ask again", None),
-        ("this is the agent of {}: say it at that", recovered()),
-        ("does not say that its server is silent", recovered()),
-        ("has not heard of is lost: say so with", recovered()),
-        ("start it with --server, or take the server off", Command("leave --for-good", &["leave"])),
+        ("specify one by the part after the `/` in {all}", unasked()),
+        ("this agent has no --server: run the command", unasked()),
+        ("this agent has no server driver: start it with", unasked()),
+        ("too many membership change requests are queued", None),
+        ("{change}: {error}; retry in a moment", None),
+        ("did not respond within {} s: retry", None),
+        ("reports no leader that has an agent: start", recovered()),
+        ("as a single-node cluster: use the server's", None),
+        ("this agent is not ready: retry", None),
+        ("this is the agent of {}: run the command on", recovered()),
+        ("does not report its server as down", recovered()),
+        ("will be lost: confirm with", recovered()),
+        ("start it with --server, or remove the server", Command("leave --for-good", &["leave"])),
         // Commands.
         (
-            "is no number of members; write members=3",
+            "invalid number of members `{count}`; write members=3",
             Command("wait --for members=x", &["wait --for members=1"]),
         ),
-        ("say with --output where to write it", Test("exec_writes_the_file_of_a_template")),
+        ("give its path with --output", Test("exec_writes_the_file_of_a_template")),
         (
             "; name another file, or -",
             Command(
@@ -373,30 +373,30 @@ fn rows() -> Vec<(&'static str, Row)> {
             ),
         ),
         ("install it, or leave out --server", Test("the_demo_brings_up_a_real_etcd_and_ends_it")),
-        ("does not know: name it with --attest DIR", Test("exec_says_what_it_cannot_do")),
+        ("without knowing its data directory: name it", Test("exec_says_what_it_cannot_do")),
         (
             "start its agent with --endpoint {flag}",
             Test("an_endpoint_that_was_forgotten_is_agreed_on_by_the_command_that_exec_names"),
         ),
-        ("write `| tojson` behind it where that", Test("exec_lets_no_name_add_anything_to_a_configuration")),
+        ("append `| tojson` if the output is", Test("exec_lets_no_name_add_anything_to_a_configuration")),
         ("exists: ask one of its {voters} voters", None),
         ("start it with its data, never initialise", None),
         // The server beside the agent.
         (
-            "is member {}, of which no agent knows",
+            "is member {}, which no agent knows",
             Test("a_server_with_another_address_than_its_agent_announces_is_not_taken_for_its_own"),
         ),
         (
-            "is the server beside {}: say with --server",
+            "is the local server of agent {}: point --server",
             Test("a_driver_that_asks_the_server_of_another_agent_says_so"),
         ),
-        ("for other members: give it --endpoint", None),
-        ("put `admit` and `remove` beside `members`", Test("an_etcd_grows_and_shrinks_by_three_programs")),
+        ("announces no peer address: start it with --endpoint", None),
+        ("add `admit` and `remove` hooks next to", Test("an_etcd_grows_and_shrinks_by_three_programs")),
         ("answered for two servers, {0} and {1}", driven()),
         ("answered with more than {0} bytes", driven()),
         ("answered with status {0}: look at", driven()),
-        ("broke off its answer ({0}): look at", driven()),
-        ("cannot be asked by TLS ({0}): look at", Test("an_etcd_that_wants_certificates_is_asked_by_tls")),
+        ("sent an incomplete response ({0}): look at", driven()),
+        ("cannot be reached over TLS ({0}): look at", Test("an_etcd_that_wants_certificates_is_asked_by_tls")),
         ("cannot be reached ({0}): start the server", driven()),
         (
             "failed ({0}): run it by hand",
@@ -404,11 +404,11 @@ fn rows() -> Vec<(&'static str, Row)> {
         ),
         ("gave no answer within {} s: look at", driven()),
         ("has no leader: start a majority of the", recovered()),
-        ("redirects to {0:?}: say with --server", driven()),
-        ("refuses ({0}): look at the server's log", None),
+        ("redirects to {0:?}: set --server", driven()),
+        ("refused the request ({0}): look at the server's log", None),
         ("or the server was removed from its cluster", Test("a_dead_nats_is_replaced")),
         (
-            "agent announces no `{name}`: give it",
+            "agent advertises no `{name}` endpoint: run it",
             Test("a_server_brings_its_endpoints_where_they_are_not_given"),
         ),
         ("no named server may bootstrap", Test("a_join_only_member_cannot_displace_the_founders")),
@@ -452,6 +452,18 @@ fn rows() -> Vec<(&'static str, Row)> {
         ("set `4lw.commands.whitelist", Test("test_connection_errors_are_unknown")),
         ("ReconfigDisabled: set", None),
         ("SessionClosedRequireAuth: add", None),
+        ("warning: no data directory is known", Test("exec_without_a_data_directory_warns_unless_the_server_is_known")),
+        ("or delete that file to use {named}", Test("chronik_stays_on_its_default_data_directory")),
+        ("a node's id is derived from its key: use", None),
+        ("for non-root users; change it with --state-dir", None),
+        ("; use the same value on every node", None),
+        ("set the agent's address with --http", None),
+        ("without a terminal; pass --yes", None),
+        ("set TMPDIR to another directory", None),
+        ("bind [::] for both", Test("an_address_of_a_family_that_the_socket_does_not_take_is_refused")),
+        ("run `systemctl restart", Test("a_hangup_takes_over_what_it_can_and_names_what_needs_a_restart")),
+        ("the seeds are incomplete: see", None),
+        ("has not been polled yet; retry", None),
     ]
 }
 
@@ -460,7 +472,8 @@ fn advises(line: &str) -> bool {
     let verbs: Vec<&str> = VERBS.split_whitespace().collect();
     let begins = |rest: &str| {
         let rest = rest.strip_prefix("and ").unwrap_or(rest);
-        rest.split(' ').next().is_some_and(|word| verbs.contains(&word))
+        let is_bare_retry = rest.starts_with("retry,") || rest.starts_with("retry\"");
+        is_bare_retry || rest.split(' ').next().is_some_and(|word| verbs.contains(&word))
     };
     let after = |mark: &str| line.split(mark).skip(1).any(begins);
     line.contains('"') && (after(": ") || after("; "))
@@ -566,7 +579,7 @@ fn as_many_tags_and_endpoints_as_are_taken() {
             run(CHECK.map(str::to_owned).into_iter().chain(given))
         };
         let refused = check(65);
-        let (_, most) = refused.error.split_once("the others take ").unwrap_or_else(|| panic!("{refused:?}"));
+        let (_, most) = refused.error.split_once("the maximum is ").unwrap_or_else(|| panic!("{refused:?}"));
         let most = most.split(':').next().unwrap().parse().unwrap();
         assert_eq!((check(most).code, check(most + 1).code), (0, 64));
     }
@@ -597,7 +610,7 @@ fn a_file_of_keys_is_taken_once_it_is_as_the_refusals_say() {
     };
     let keys: Vec<String> = (0..9).map(|_| keygen()).collect();
     let twice = check(&[keys[0].clone(), keys[0].clone()]);
-    assert!(twice.code == 64 && twice.error.contains("is there twice: name it once"), "{twice:?}");
+    assert!(twice.code == 64 && twice.error.contains("is listed twice: name it once"), "{twice:?}");
     let one = check(&keys[..1]);
     assert_eq!(one.code, 0, "{one:?}");
     let many = check(&keys);
@@ -609,7 +622,7 @@ fn a_file_of_keys_is_taken_once_it_is_as_the_refusals_say() {
         |keys: &[String]| run(["keys", "install", &agent.at(), &dir.private("new", &keys.concat())]);
     let several = install(&keys[1..3]);
     assert!(
-        several.code == 1 && several.error.contains("give a file with the one to install"),
+        several.code == 1 && several.error.contains("give a file with only the key to install"),
         "{several:?}"
     );
     assert_eq!(install(&keys[1..2]).code, 0);
@@ -651,7 +664,7 @@ fn voters_that_announce_the_same_are_told_apart_by_their_ids() {
         agents[0].put("/v1/bootstrap/established", &report.to_string())
     };
     let (status, detail) = report(json!([{"endpoint": {"raft": "10.0.0.9:5001"}}])).problem();
-    assert!(status == 409 && detail.contains("all announce that endpoint: name it by id"), "{detail}");
+    assert!(status == 409 && detail.contains("all advertise that endpoint: name it by id"), "{detail}");
     let ids = agents.each_ref().map(|agent| json!({"id": agent.get("/v1/self").json()["id"]}));
     assert_eq!(report(json!(ids)).status(), 200);
 }
@@ -666,7 +679,7 @@ fn who_is_alive_is_vouched_for_once_it_is_stopped() {
     let id = second.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
     let vouch = || run(["bootstrap", "vouch", "--gone", &id, "--yes", &first.at()]);
     let refused = vouch();
-    assert!(refused.code == 1 && refused.error.contains("stop it first, and say it again"), "{refused:?}");
+    assert!(refused.code == 1 && refused.error.contains("stop it first, and then retry"), "{refused:?}");
     second.kill();
     within(BOUND, || all_say([&first], &[("node-1", "alive"), ("node-2", "failed")]));
     assert_eq!(vouch().code, 0);
@@ -682,7 +695,7 @@ fn twins_are_told_apart_by_their_ids() {
     let refused = run(["forget", "twin", "--yes", &first.at()]);
     assert_eq!(refused.code, 1);
     let (_, named) =
-        refused.error.split_once("name one by its id, of ").unwrap_or_else(|| panic!("{refused:?}"));
+        refused.error.split_once("specify one of them by id: ").unwrap_or_else(|| panic!("{refused:?}"));
     for agent in [&twin, &other] {
         let id = agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
         assert!(named.contains(&id), "{named}");

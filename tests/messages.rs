@@ -33,37 +33,37 @@ fn rows() -> Vec<(&'static str, Row)> {
     let judged = || Test("a_refusal_says_why_and_what_to_do");
     let words = || Test("clusters_and_agents_of_which_nothing_is_known_are_listed_by_the_named_command");
     vec![
-        ("is read by `chronik-agent config reload`", Test("a_file_that_is_wrong_anywhere_changes_nothing")),
+        ("run `chronik-agent config reload` to reload", Test("a_file_that_is_wrong_anywhere_changes_nothing")),
         ("--require-encryption needs --encrypt-key-file", keys()),
         ("{error}; `chronik-agent members` lists the ids", members()),
         ("a UUID as `chronik-agent members` prints it", members()),
         ("with the ids that `chronik-agent members` lists", members()),
         ("no member is called {node:?}", members()),
         ("no node {0} is known here", members()),
-        ("no agent {unknown} is known", members()),
+        ("unknown agent {unknown}", members()),
         ("no server {0} is known", members()),
         ("with a key as `chronik-agent keygen` prints it", keys()),
         ("with an id as `chronik-agent keys list` shows it", keys()),
-        ("that is no key id: write eight", keys()),
-        ("line {0} is no key: write", keys()),
+        ("invalid key id: write eight", keys()),
+        ("line {0} is not a valid key: write", keys()),
         ("there is no key in it", keys()),
         ("no node runs at {}", Test("a_first_founder_that_is_gone_before_its_start_is_left_out")),
         ("report it with `chronik-agent bootstrap complete`", Test("an_operator_overrides_and_resets")),
         ("no cluster is known here: bootstrap one first", words()),
         ("a UUID as `chronik-agent bootstrap` prints it", words()),
-        ("there is no command `{0}`", Test("a_command_that_there_is_not_is_found_in_the_list")),
+        ("unknown command `{0}`", Test("a_command_that_there_is_not_is_found_in_the_list")),
         (
-            "so that its word on them does not count",
+            "so it cannot report the voters",
             Test("an_operators_word_on_the_voters_counts_against_all_that_was_reported_before"),
         ),
         (
             "if that peer is gone or unrelated",
             Test("a_newer_seed_prevents_a_bootstrap_until_it_is_declared_gone"),
         ),
-        ("so that keeping it would leave none", words()),
-        ("{0} does not count here", words()),
+        ("so keeping it would leave none", words()),
+        ("{0} is not a server or seed that counts", words()),
         (
-            "so that it counts on until you say",
+            "so it is still counted until you declare",
             Test("a_member_is_forgotten_by_the_commands_that_the_refusals_name"),
         ),
         (
@@ -71,61 +71,61 @@ fn rows() -> Vec<(&'static str, Row)> {
             Test("a_member_is_forgotten_by_the_commands_that_the_refusals_name"),
         ),
         (
-            "{0} is this agent, which lives",
+            "{0} is this agent, which is running",
             Test("a_member_is_forgotten_by_the_commands_that_the_refusals_name"),
         ),
         (
-            "back with `chronik-agent bootstrap reset --cluster {id}`",
+            "override with `chronik-agent bootstrap reset --cluster {id}`",
             Test("an_override_that_a_founder_refuses_changes_nothing_and_is_taken_back"),
         ),
         (
-            ", and then agree on it once more with",
+            ", and then repeat the bootstrap with",
             Test("an_endpoint_that_was_forgotten_is_agreed_on_by_the_command_that_exec_names"),
         ),
-        ("an older copy would take votes back", Test("fault_ends_by_a_reset")),
+        ("an older copy would undo bootstrap votes", Test("fault_ends_by_a_reset")),
         (
-            "it is no JSON ({0})",
+            "invalid JSON ({0})",
             Test("a_certificate_is_verified_without_an_agent_and_proves_nothing_once_it_is_changed"),
         ),
         (
-            "there is no `certificate` in it",
+            "the file has no `certificate`",
             Test("a_certificate_is_verified_without_an_agent_and_proves_nothing_once_it_is_changed"),
         ),
         ("in which nodes had no keys", Test("old_record_ends_by_a_reset")),
         ("the key of this agent was copied", Test("key_was_copied_ends_by_a_reset")),
         ("too many overrides are known", Test("overrides_without_end_are_refused_until_a_reset")),
         ("no cluster is established here: see", recovered()),
-        ("leads, so that no majority is lost", recovered()),
-        ("keep the one that has applied most", recovered()),
-        ("now, and stop it first if it runs", recovered()),
-        ("start the others; if they are lost for good", recovered()),
+        ("is the leader, so quorum is not lost", recovered()),
+        ("keep the most up-to-date server", recovered()),
+        ("now, and stop it first if it is running", recovered()),
+        ("start the others; if they are permanently lost", recovered()),
         ("start {voter}, or replace it with", replaced()),
-        ("replace that with `chronik-agent voters replace {member}`", replaced()),
+        ("replace that member with `chronik-agent voters replace {member}`", replaced()),
         ("several agents are called {node:?}", added()),
         ("no agent or member is called {node:?}", added()),
         ("admit this one with `chronik-agent voters add NODE`", added()),
-        ("then say `chronik-agent voters add NODE`", added()),
-        ("say `chronik-agent voters add NODE`, and start the server at once", added()),
-        ("no group key is set, so say `chronik-agent voters add {name}`", added()),
-        ("the name is longer than any that a node has", added()),
-        ("start it through `chronik-agent exec`, or attest it", added()),
+        ("then run `chronik-agent voters add NODE`", added()),
+        ("run `chronik-agent voters add NODE`, and start the server immediately", added()),
+        ("no gossip key is set, so run `chronik-agent voters add {name}`", added()),
+        ("the name is too long for a node name", added()),
+        ("start it through `chronik-agent exec`, or report its state", added()),
         ("or remove it with `chronik-agent voters remove {member}`", judged()),
         ("no agent {0} is known here", judged()),
-        ("is not on the server's list: see", judged()),
-        ("has no vote to replace: remove it with", judged()),
-        ("what was begun goes on", Shows),
-        ("\"do what `chronik-agent bootstrap` says\"", Test("voters_differ_ends_with_the_next_report")),
-        ("the record does not serve, and this agent", Test("fault_ends_by_a_reset")),
-        ("it does not vote: see", Shows),
-        ("the server here has no vote yet: see", Shows),
-        ("the server of this agent has listed no member yet", Shows),
-        ("is of the cluster that is known here: see", Shows),
+        ("is not in the cluster's member list: see", judged()),
+        ("so it cannot be replaced: remove it with", judged()),
+        ("any change already started continues", Shows),
+        ("\"run `chronik-agent bootstrap` and follow its advice\"", Test("voters_differ_ends_with_the_next_report")),
+        ("the state file is unusable, so this agent", Test("fault_ends_by_a_reset")),
+        ("the local server is not a voter: see", Shows),
+        ("the local server is not a voter yet: see", Shows),
+        ("the local server has not reported any members yet", Shows),
+        ("is in this agent's cluster: see", Shows),
         ("number {number} of `chronik-agent discovery`", Shows),
         ("both claim this name: `chronik-agent bootstrap` says more", Shows),
         ("compare `chronik-agent info` on both", Shows),
         ("and give every agent --encrypt-key-file", Shows),
-        ("no quorum: `chronik-agent bootstrap` says what it waits for", Shows),
-        ("`chronik-agent bootstrap` says what to do", Shows),
+        ("no quorum: `chronik-agent bootstrap` shows what it is waiting for", Shows),
+        ("`chronik-agent bootstrap` shows what to do", Shows),
         ("the server does not respond: see", Shows),
         (
             "remove it; if the majority is lost",
@@ -143,6 +143,7 @@ fn rows() -> Vec<(&'static str, Row)> {
             Test("a_nats_that_does_not_know_its_agent_is_started_by_exec_instead"),
         ),
         ("or report it with PUT /v1/server", Test("test_reverted_agent_asks_its_server_to_report")),
+        ("not done within {} s: check with", Shows),
     ]
 }
 
@@ -296,7 +297,7 @@ fn keys_are_those_that_the_named_commands_make_and_list() {
     assert_eq!(needs.code, 64, "{needs:?}");
     let made = run(command(&needs.error));
     assert_eq!(made.code, 0);
-    for (text, problem) in [("", "there is no key in it"), ("x\n", "line 1 is no key")] {
+    for (text, problem) in [("", "there is no key in it"), ("x\n", "line 1 is not a valid key")] {
         let ended = check(&["--encrypt-key-file", &dir.private("wrong", text)]);
         assert!(ended.code == 64 && ended.error.contains(problem), "{ended:?}");
         let again = dir.private("right", &run(command(&ended.error)).out);
@@ -354,7 +355,7 @@ fn a_member_is_forgotten_by_the_commands_that_the_refusals_name() {
     b.kill();
     within(Duration::from_secs(30), || all_say([&a], &[("a", "alive"), ("b", "failed")]));
     let forgotten = run(["forget", "b", "--yes", &a.at()]);
-    assert!(forgotten.code == 0 && forgotten.error.contains("It may have given a vote"), "{forgotten:?}");
+    assert!(forgotten.code == 0 && forgotten.error.contains("It may have voted"), "{forgotten:?}");
     carry_out(&a, forgotten.error.split("It may").last().unwrap(), &["--yes"]);
 }
 
@@ -377,7 +378,7 @@ fn an_endpoint_that_was_forgotten_is_agreed_on_by_the_command_that_exec_names() 
     drop(agent);
     let agent = Agent::launch(dir.clone(), &[&flags[..], &["--endpoint", "etcd-peer=:2380"]].concat());
     wait_until(&agent, LOOK, |answer| !answer["cluster_id"].is_null());
-    carry_out(&agent, failed.error.rsplit("once more with").next().unwrap(), &["--yes"]);
+    carry_out(&agent, failed.error.rsplit("repeat the bootstrap with").next().unwrap(), &["--yes"]);
     let filled = exec(&agent);
     assert!(
         filled.code == 0 && filled.out.contains("--initial-cluster=box=http://127.0.0.1:2380"),
@@ -399,7 +400,7 @@ fn a_voter_without_a_number_is_told_until_it_has_one() {
     let apart = "raft=10.0.0.9:5001";
     let told = report("1", &id);
     assert!(told.code == 0 && told.error.starts_with("voter node-2 has no number: "), "{told:?}");
-    assert!(told.error.contains("say it with --voter N=ID, beside all others"), "{told:?}");
+    assert!(told.error.contains("set it with --voter N=ID, and list all other voters too"), "{told:?}");
     let told = report("2", &format!("2={id}"));
     assert_eq!((told.code, told.error.as_str()), (0, ""));
     let told = report("3", apart);
