@@ -1,5 +1,5 @@
-//! Messages that say in words what to do, as `messages` has those that name a command: what each refuses is tried, and then what it
-//! says instead. A message without a row fails.
+//! Tests the messages that give advice in prose; `messages` covers those that name a command. Each test sends the
+//! rejected input and then follows the advice. A message without a row in the table fails the check.
 
 use std::time::Duration;
 
@@ -15,32 +15,33 @@ use crate::{
 
 const BOUND: Duration = Duration::from_secs(30);
 
-/// The trial of a message. In what is tried, `ME` is the agent, `CLUSTER` its cluster, `ID` somebody else, and `DIR` a directory.
+/// The way a message is tested. In the inputs, `ME` stands for the agent's id, `CLUSTER` for its cluster's id, `ID` for
+/// another node's id, and `DIR` for a directory.
 enum Row {
-    /// Flags that the agent refuses with this message, and those that the message names.
+    /// Flags that the agent rejects with this message, and the alternatives that the message suggests.
     Flags(&'static str, &'static [&'static str]),
-    /// Arguments of a command at a running agent, likewise.
+    /// A command that fails with this message against a running agent, and the suggested alternatives.
     Command(&'static str, &'static [&'static str]),
-    /// Requests, each with its body, likewise.
+    /// An HTTP request that is rejected with this message, and the corrected request, each with its body.
     Request(&'static str, &'static str),
-    /// The test of this name.
+    /// The name of the test that covers the message.
     Test(&'static str),
-    /// None: it refuses nothing, or what it is about cannot be had in a test.
+    /// No test: the message rejects nothing, its cause cannot be reproduced in a test, or no test covers it yet.
     None,
 }
 
-/// Flags by which an agent only reads its others.
+/// Flags that make the agent only validate its other flags, without starting.
 const CHECK: [&str; 7] =
     ["--check", "--state-dir", "/nonexistent", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0"];
 const NODE: &str = "0191b3a0-0000-7000-8000-000000000001";
 
-/// Words that begin an advice behind a colon or a semicolon.
+/// Verbs that mark advice when they follow a colon or a semicolon.
 const VERBS: &str = "add allow append ask assign attest bind build change check choose close compare confirm \
     connect continue correct delete drop empty find free give install keep leave let look make mount move \
     name open pass point put raise remove replace report restart retry run say see set specify start stop \
     take try turn use wait write";
 
-/// A piece of each message, as it stands in the source.
+/// Returns a fragment of each message, as written in the source, with the way it is tested.
 #[expect(clippy::too_many_lines, reason = "one table")]
 fn rows() -> Vec<(&'static str, Row)> {
     use Row::{Command, Flags, None, Request, Test};
@@ -54,7 +55,7 @@ fn rows() -> Vec<(&'static str, Row)> {
     let file = || Test("a_file_of_keys_is_taken_once_it_is_as_the_refusals_say");
     let strangers = || Test("an_agent_without_the_key_joins_once_it_has_it");
     vec![
-        // Flags, one by one.
+        // Individual flags.
         ("; name each founder once", Flags("--founders ID,ID", &["--founders ID"])),
         ("; give each tag one value", Flags("--tag zone=a --tag zone=b", &["--tag zone=b"])),
         ("; give each endpoint one address", Flags("--endpoint a=:1 --endpoint a=:2", &["--endpoint a=:2"])),
@@ -126,7 +127,7 @@ fn rows() -> Vec<(&'static str, Row)> {
             "has an invalid address `{text}`: write HOST:PORT",
             Flags("--server zookeeper=x", &["--server zookeeper=127.0.0.1:2181"]),
         ),
-        // Flags that do not go together.
+        // Conflicting flags.
         (
             ": leave out the seeds, or set --bootstrap-expect",
             Flags(
@@ -176,7 +177,7 @@ fn rows() -> Vec<(&'static str, Row)> {
             Flags("--http-token-file DIR/none", &["--http-token-file DIR/token"]),
         ),
         ("move it above the first header", Test("a_setting_below_a_table_header_is_reported")),
-        // Faults of the host, and what it has otherwise than it was said.
+        // Host failures, and hosts that do not match the configuration.
         (
             "cannot be a node name: give one with",
             Test("the_host_s_name_and_directory_are_taken_unless_others_are_given"),
@@ -220,7 +221,7 @@ fn rows() -> Vec<(&'static str, Row)> {
             "but nothing that is sent to its address",
             Test("a_member_that_cannot_be_reached_stays_as_it_is_and_is_told_of_once"),
         ),
-        // Listeners of the API.
+        // API listeners.
         ("another agent is listening there; choose", listened()),
         ("not permitted to create a socket there", listened()),
         ("not permitted: choose a port above 1023", None),
@@ -322,7 +323,7 @@ fn rows() -> Vec<(&'static str, Row)> {
             "has two numbers: write {number}=ID",
             Command("bootstrap complete --voter 1=1", &["bootstrap complete --voter 1=ME"]),
         ),
-        // Operators' words.
+        // Operator directives.
         ("run the same command on its own agent", Test("an_operator_overrides_and_resets")),
         ("empty its data directory, and pass --i-will", Test("an_operator_overrides_and_resets")),
         ("cannot write its state to disk: run the override", None),
@@ -381,7 +382,7 @@ fn rows() -> Vec<(&'static str, Row)> {
         ("append `| tojson` if the output is", Test("exec_lets_no_name_add_anything_to_a_configuration")),
         ("exists: ask one of its {voters} voters", None),
         ("start it with its data, never initialise", None),
-        // The server beside the agent.
+        // The local server.
         (
             "is member {}, which no agent knows",
             Test("a_server_with_another_address_than_its_agent_announces_is_not_taken_for_its_own"),
@@ -467,7 +468,7 @@ fn rows() -> Vec<(&'static str, Row)> {
     ]
 }
 
-/// True if a line has a text in which an advice stands.
+/// Returns true if a source line has a string that gives advice.
 fn advises(line: &str) -> bool {
     let verbs: Vec<&str> = VERBS.split_whitespace().collect();
     let begins = |rest: &str| {
@@ -489,7 +490,7 @@ fn each_message_with_an_advice_has_a_row_and_each_row_a_test() {
     check_rows(&rows().into_iter().map(test).collect::<Vec<_>>(), is_meant);
 }
 
-/// The longest part of a piece that stands in the message as it is shown.
+/// Returns the longest part of a message fragment without placeholders, which appears verbatim in the output.
 fn shown(piece: &str) -> &str {
     let parts = piece.split(['{', '}']).step_by(2);
     parts.max_by_key(|part| part.len()).unwrap()
@@ -500,7 +501,8 @@ fn flags_are_taken_as_the_refusals_say() {
     let dir = Dir::new();
     dir.private("token", "0123456789abcdef0123456789abcdef");
     std::os::unix::fs::symlink("/bin/true", dir.0.join("members")).unwrap();
-    // The ports of the agent that runs with a state directory are its own: those that a refusal names may be another test's.
+    // Use a running agent's state directory, so that the check treats the ports as that agent's own: another test may
+    // be using the ports that a message suggests.
     let agent = start_alone(&[]);
     let state = agent.dir.0.join("state").display().to_string();
     let check = |flags: &str| {
@@ -520,7 +522,8 @@ fn flags_are_taken_as_the_refusals_say() {
     }
 }
 
-/// An agent that has a cluster of its own, and puts its names into what is tried.
+/// Starts an agent that bootstraps a single-node cluster. Returns it with a function that fills in the placeholders of
+/// a test input.
 fn founder() -> (Agent, impl Fn(&str) -> String) {
     let agent = start_alone(&[]);
     let answer = wait_until(&agent, LOOK, |answer| answer["decision"] == "bootstrap");
@@ -699,7 +702,7 @@ fn twins_are_told_apart_by_their_ids() {
     for agent in [&twin, &other] {
         let id = agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
         assert!(named.contains(&id), "{named}");
-        // It lives, and is refused for that: the id was enough.
+        // The command now fails because the member is alive, which shows that the id identified it.
         let meant = run(["forget", &id, "--yes", &first.at()]);
         assert!(meant.error.contains("is alive: stop its agent first"), "{meant:?}");
     }

@@ -1,5 +1,6 @@
-//! Problem documents and errors of the command line that name a command of this program: the state that each is about is brought
-//! about by real means, the command is taken from the message, carried out, and the state ends. A message without a row fails.
+//! Tests the HTTP problem documents and command-line errors that name a `chronik-agent` command. Each test causes the
+//! problem for real, runs the command from the message, and checks that the problem is resolved. A message without a
+//! row in the table fails the check.
 
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
@@ -12,15 +13,15 @@ use crate::{
     running::{Agent, Dir, Ended, program, run},
 };
 
-/// The test of a message.
+/// The way a message is tested.
 enum Row {
-    /// The test of this name.
+    /// The name of the test that covers the message.
     Test(&'static str),
-    /// None: it is no refusal, but says where something is shown.
+    /// No test: the message rejects nothing, and only says where to find more information.
     Shows,
 }
 
-/// A piece of each message, as it stands in the source.
+/// Returns a fragment of each message, as written in the source, with the way it is tested.
 #[expect(clippy::too_many_lines, reason = "one table")]
 fn rows() -> Vec<(&'static str, Row)> {
     use Row::{Shows, Test};
@@ -147,7 +148,7 @@ fn rows() -> Vec<(&'static str, Row)> {
     ]
 }
 
-/// All files with this extension below a folder.
+/// Appends the path and contents of every file with this extension under `folder` to `found`.
 fn sources(folder: &Path, extension: &str, found: &mut Vec<(String, String)>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
@@ -159,7 +160,7 @@ fn sources(folder: &Path, extension: &str, found: &mut Vec<(String, String)>) {
     }
 }
 
-/// The names of all Rust and conformance tests.
+/// Returns the names of all Rust and conformance tests.
 pub(crate) fn tests() -> BTreeSet<String> {
     let (root, mut files) = (Path::new(env!("CARGO_MANIFEST_DIR")), Vec::new());
     ["src", "tests"].iter().for_each(|folder| sources(&root.join(folder), "rs", &mut files));
@@ -171,7 +172,8 @@ pub(crate) fn tests() -> BTreeSet<String> {
     names.filter_map(|after| after.split_once("()")).chain(python).map(|(name, _)| name.to_owned()).collect()
 }
 
-/// The lines of a file without comments and tests, each text in one.
+/// Returns the lines of a source file without comments and unit tests, joining each continued string literal into one
+/// line.
 fn lines(text: &str) -> Vec<String> {
     let text = text.split("\n#[cfg(test)]\nmod tests {").next().unwrap();
     let joined = text.split("\\\n").map(str::trim_start).collect::<Vec<_>>().concat();
@@ -179,12 +181,13 @@ fn lines(text: &str) -> Vec<String> {
     lines.map(str::to_owned).collect()
 }
 
-/// True if a line names a command.
+/// Returns true if a source line names a `chronik-agent` command.
 pub(crate) fn names_a_command(line: &str) -> bool {
     line.contains("`chronik-agent ")
 }
 
-/// All lines of the program that tell users something, each with its file. The reasons have a table of their own.
+/// Returns every source line that may hold a user-facing message, with its file's path. Skips `reason.rs`, whose
+/// messages have their own table.
 fn told() -> Vec<(String, String)> {
     let mut files = Vec::new();
     sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), "rs", &mut files);
@@ -194,7 +197,8 @@ fn told() -> Vec<(String, String)> {
     each.collect()
 }
 
-/// Checks that each line for which `is_meant` has a row, by a piece of it, and that each row has such a line, and its test if it names one.
+/// Checks that every source line selected by `is_meant` contains the fragment of some row, that every row matches such
+/// a line, and that every test named by a row exists.
 #[track_caller]
 pub(crate) fn check_rows(rows: &[(&str, Option<&str>)], is_meant: impl Fn(&str) -> bool) {
     let (mut used, mut missing) = (vec![false; rows.len()], Vec::new());
@@ -222,7 +226,7 @@ fn each_message_that_names_a_command_has_a_row_and_each_row_a_test() {
     check_rows(&rows().into_iter().map(test).collect::<Vec<_>>(), names_a_command);
 }
 
-/// The command that a message names, without the name of the program.
+/// Returns the arguments of the first command that a message names, without the program name.
 #[track_caller]
 fn command(message: &str) -> Vec<String> {
     let (_, command) =
@@ -231,7 +235,7 @@ fn command(message: &str) -> Vec<String> {
     words.map(str::to_owned).collect()
 }
 
-/// Carries out the command that a message names, at an agent.
+/// Runs the command that a message names against an agent, and asserts that it succeeds.
 #[track_caller]
 fn carry_out(agent: &Agent, message: &str, more: &[&str]) -> Ended {
     let words = command(message);
@@ -359,7 +363,8 @@ fn a_member_is_forgotten_by_the_commands_that_the_refusals_name() {
     carry_out(&a, forgotten.error.split("It may").last().unwrap(), &["--yes"]);
 }
 
-/// The server cannot be initialised without it, and a founding keeps the endpoints that it was agreed with.
+/// The server cannot be initialised without the endpoint, and the initial configuration keeps the endpoints agreed at
+/// bootstrap, so adding one needs an override.
 #[test]
 fn an_endpoint_that_was_forgotten_is_agreed_on_by_the_command_that_exec_names() {
     let dir = std::rc::Rc::new(Dir::new());
