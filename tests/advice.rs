@@ -66,7 +66,10 @@ fn rows() -> Vec<(&'static str, Row)> {
         ),
         ("write 24h or 7days", Flags("--reap-left soon", &["--reap-left 24h", "--reap-failed 7days"])),
         ("is not a network; write it as", Flags("--advertise 10.0.0.0/x", &["--advertise 127.0.0.0/8"])),
-        ("write the port that peers connect to", Flags("--advertise 10.0.0.1:0", &["--advertise 10.0.0.1:7946"])),
+        (
+            "write the port that peers connect to",
+            Flags("--advertise 10.0.0.1:0", &["--advertise 10.0.0.1:7946"]),
+        ),
         (
             "leave the flag out to detect one automatically",
             Flags(
@@ -184,7 +187,10 @@ fn rows() -> Vec<(&'static str, Row)> {
         ),
         ("nor XDG_STATE_HOME is set; give --state-dir", Test("the_state_dir_follows_who_runs_the_agent")),
         ("unknown environment variables {0}", Test("a_misspelt_variable_is_refused_until_it_is_unset")),
-        ("unknown environment variable: correct it", Test("a_misspelt_variable_is_refused_until_it_is_unset")),
+        (
+            "unknown environment variable: correct it",
+            Test("a_misspelt_variable_is_refused_until_it_is_unset"),
+        ),
         ("no interface of that name has a usable", Flags("--advertise nope0", &["--advertise lo"])),
         ("no address of this host is in that", Flags("--advertise 203.0.113.0/24", &["--advertise lo"])),
         ("was found on this host; specify one with", Test("otherwise_the_likeliest_address_of_the_family")),
@@ -195,7 +201,10 @@ fn rows() -> Vec<(&'static str, Row)> {
             "which is not the agent's: give the agent",
             Test("a_directory_of_other_things_is_left_as_it_is_and_refused"),
         ),
-        ("part of the path is not a valid directory", Test("a_directory_that_may_not_be_written_to_is_named")),
+        (
+            "part of the path is not a valid directory",
+            Test("a_directory_that_may_not_be_written_to_is_named"),
+        ),
         ("that file system does not support locks", None),
         ("that file system does not support durable writes", None),
         ("another agent may be running here: choose", Test("a_port_in_use_is_named_with_its_remedy")),
@@ -327,7 +336,10 @@ fn rows() -> Vec<(&'static str, Row)> {
         ("run the same command on its own agent", Test("an_operator_overrides_and_resets")),
         ("empty its data directory, and pass --i-will", Test("an_operator_overrides_and_resets")),
         ("cannot write its state to disk: run the override", None),
-        ("{0} is alive, so it cannot be declared gone", Test("who_is_alive_is_vouched_for_once_it_is_stopped")),
+        (
+            "{0} is alive, so it cannot be declared gone",
+            Test("who_is_alive_is_vouched_for_once_it_is_stopped"),
+        ),
         ("continue only if the agent is permanently gone", None),
         (
             "several members are called {node:?}: specify one of them by id",
@@ -341,10 +353,7 @@ fn rows() -> Vec<(&'static str, Row)> {
         ("start {voter} if it is to stay", Test("a_dead_voter_is_replaced_by_a_joiner_without_a_hand")),
         ("; start those that are not alive", None),
         ("; see the server's log if this persists", None),
-        (
-            "the plan has expired: ask",
-            Test("a_step_needs_the_ticket_of_its_plan_and_each_serves_once"),
-        ),
+        ("the plan has expired: ask", Test("a_step_needs_the_ticket_of_its_plan_and_each_serves_once")),
         ("only accepted from the agents of voters: run", unasked()),
         ("agent {node} is not alive: start it", unasked()),
         ("specify one by the part after the `/` in {all}", unasked()),
@@ -397,7 +406,10 @@ fn rows() -> Vec<(&'static str, Row)> {
         ("answered with more than {0} bytes", driven()),
         ("answered with status {0}: look at", driven()),
         ("sent an incomplete response ({0}): look at", driven()),
-        ("cannot be reached over TLS ({0}): look at", Test("an_etcd_that_wants_certificates_is_asked_by_tls")),
+        (
+            "cannot be reached over TLS ({0}): look at",
+            Test("an_etcd_that_wants_certificates_is_asked_by_tls"),
+        ),
         ("cannot be reached ({0}): start the server", driven()),
         (
             "failed ({0}): run it by hand",
@@ -453,7 +465,10 @@ fn rows() -> Vec<(&'static str, Row)> {
         ("set `4lw.commands.whitelist", Test("test_connection_errors_are_unknown")),
         ("ReconfigDisabled: set", None),
         ("SessionClosedRequireAuth: add", None),
-        ("warning: no data directory is known", Test("exec_without_a_data_directory_warns_unless_the_server_is_known")),
+        (
+            "warning: no data directory is known",
+            Test("exec_without_a_data_directory_warns_unless_the_server_is_known"),
+        ),
         ("or delete that file to use {named}", Test("chronik_stays_on_its_default_data_directory")),
         ("a node's id is derived from its key: use", None),
         ("for non-root users; change it with --state-dir", None),

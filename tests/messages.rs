@@ -34,7 +34,10 @@ fn rows() -> Vec<(&'static str, Row)> {
     let judged = || Test("a_refusal_says_why_and_what_to_do");
     let words = || Test("clusters_and_agents_of_which_nothing_is_known_are_listed_by_the_named_command");
     vec![
-        ("run `chronik-agent config reload` to reload", Test("a_file_that_is_wrong_anywhere_changes_nothing")),
+        (
+            "run `chronik-agent config reload` to reload",
+            Test("a_file_that_is_wrong_anywhere_changes_nothing"),
+        ),
         ("--require-encryption needs --encrypt-key-file", keys()),
         ("{error}; `chronik-agent members` lists the ids", members()),
         ("a UUID as `chronik-agent members` prints it", members()),
@@ -115,7 +118,10 @@ fn rows() -> Vec<(&'static str, Row)> {
         ("is not in the cluster's member list: see", judged()),
         ("so it cannot be replaced: remove it with", judged()),
         ("any change already started continues", Shows),
-        ("\"run `chronik-agent bootstrap` and follow its advice\"", Test("voters_differ_ends_with_the_next_report")),
+        (
+            "\"run `chronik-agent bootstrap` and follow its advice\"",
+            Test("voters_differ_ends_with_the_next_report"),
+        ),
         ("the state file is unusable, so this agent", Test("fault_ends_by_a_reset")),
         ("the local server is not a voter: see", Shows),
         ("the local server is not a voter yet: see", Shows),
