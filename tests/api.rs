@@ -180,14 +180,14 @@ fn every_error_is_a_problem_document_that_says_what_to_do() {
         (
             agent.get("/v1/leave"),
             405,
-            "/v1/leave does not take GET: the `Allow` header says what it takes".into(),
+            "/v1/leave does not support GET: the `Allow` header lists the supported methods".into(),
         ),
         (
             agent.get("/v1/members?state=alive"),
             400,
             "unknown query key `state`: did you mean `status`?".into(),
         ),
-        (agent.get("/v1/quorum?tag=a=b"), 400, "unknown query key `tag`: known here: index, wait".into()),
+        (agent.get("/v1/quorum?tag=a=b"), 400, "unknown query key `tag`: valid keys: index, wait".into()),
         (
             agent.get("/v1/members?status=dead"),
             400,
@@ -197,17 +197,17 @@ fn every_error_is_a_problem_document_that_says_what_to_do() {
         (
             agent.get("/v1/members?index=x"),
             400,
-            "`index=x` is no index: send the X-Chronik-Index of the last answer, or leave it out".into(),
+            "`index=x` is not a valid index: send the X-Chronik-Index of the last response, or leave it out".into(),
         ),
         (
             agent.get("/v1/members?index=1&wait=1h"),
             400,
-            "`wait=1h` is too long: wait at most 10m, and ask again".into(),
+            "`wait=1h` is too long: wait at most 10m, then repeat the request".into(),
         ),
         (
             agent.get("/v1/rtt?to=boxx"),
             404,
-            "`to=boxx` is no member's name or id: did you mean `box`?".into(),
+            "`to=boxx` does not match any member's name or id: did you mean `box`?".into(),
         ),
         (agent.get("/v1/rtt"), 400, "`to` is missing: send /v1/rtt?to=NAME, or from= and to=".into()),
     ];
@@ -241,8 +241,8 @@ fn a_body_that_does_not_read_is_a_problem_that_says_what_to_send() {
         (
             agent.post("/v1/join", r#"{"addrs":["db1:7946"]}"#),
             400,
-            "\"db1:7946\" is no address: send ADDR or ADDR:PORT; names are not looked up here, --retry-join does \
-             that"
+            "\"db1:7946\" is not a valid address: send ADDR or ADDR:PORT; \
+             for a host name, use --retry-join"
                 .into(),
         ),
         (
@@ -265,7 +265,7 @@ fn a_body_that_does_not_read_is_a_problem_that_says_what_to_send() {
 fn a_name_that_is_not_ours_is_misdirected() {
     let agent = Agent::start(&["--http-allow-host", "node-1.example"]);
     let ask = |host: &str| agent.send(&format!("GET /v1/self HTTP/1.1\r\nHost: {host}\r\n"), "");
-    let detail = "this agent is not \"evil.example\": ask it as localhost or 127.0.0.1, or start it with \
+    let detail = "host \"evil.example\" is not allowed: connect to localhost or 127.0.0.1, or start the agent with \
                   --http-allow-host and that name";
     assert_eq!(ask("evil.example").problem(), (421, detail.to_owned()));
     assert_eq!(ask("127.0.0.1:1").status(), 200);
@@ -276,7 +276,7 @@ fn a_name_that_is_not_ours_is_misdirected() {
 fn a_page_of_another_origin_changes_nothing() {
     let agent = agent();
     let head = "POST /v1/leave HTTP/1.1\r\nHost: localhost\r\nOrigin: http://evil.example\r\n";
-    let detail = "a page of http://evil.example may not ask this agent: use the command line";
+    let detail = "cross-origin requests from http://evil.example are not allowed: use the command line";
     assert_eq!(agent.send(head, "").problem(), (403, detail.to_owned()));
     assert_eq!(agent.get("/livez").status(), 200);
 }
@@ -380,7 +380,7 @@ fn a_stale_socket_is_replaced_and_a_live_one_is_not() {
     assert_eq!(second.status.code(), Some(1));
     let log = String::from_utf8(second.stderr).unwrap();
     let expected =
-        format!("--http {flag}: address in use: another agent answers there; choose another --http");
+        format!("--http {flag}: address in use: another agent is listening there; choose another --http");
     assert!(log.contains(&expected), "{log}");
     // A crash leaves a socket without a listener behind.
     let stale = agent.dir.0.join("stale.sock");

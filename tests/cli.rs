@@ -108,9 +108,9 @@ fn check_prints_the_whole_plan() {
     ]);
     let expected = "cluster     chronik\nnode name   box\nrole        server\ngossip      127.0.0.1:0 over UDP and TCP\n\
                     advertised  127.0.0.1:0 (the address that --bind names)\n\
-                    http        http://[::1]:1, unix:/a\nhttp token  none: everybody on this host may change things\nstate       /state\n\
-                    encryption  none: everybody who reaches the gossip port can join\nprofile     lan\n\
-                    founding    once 3 servers are there\nendpoints   raft=:5001\ntags        none\n\
+                    http        http://[::1]:1, unix:/a\nhttp token  none: any user on this host can make changes\nstate       /state\n\
+                    encryption  none: any host that can reach the gossip port can join\nprofile     lan\n\
+                    founding    once 3 servers are present\nendpoints   raft=:5001\ntags        none\n\
                     seeds       provider=static addrs=127.0.0.2:7946,127.0.0.3:9\n";
     assert_eq!((code, plan.as_str()), (0, expected));
 }
@@ -133,7 +133,7 @@ fn check_says_that_joining_overrules_the_count() {
         assert_eq!((code, error.as_str()), (0, ""));
         plan.lines().find_map(|line| line.strip_prefix("founding    ")).unwrap().to_owned()
     };
-    let overruled = "whatever --bootstrap-expect 3 says";
+    let overruled = "regardless of --bootstrap-expect 3";
     assert_eq!(
         founding(&["--join-only"]),
         format!("never: joins a cluster that others bootstrap, {overruled}")
@@ -159,14 +159,14 @@ fn an_address_in_use_is_told_at_once() {
 #[test]
 fn an_agent_that_is_not_there_is_named() {
     let expected = "chronik-agent: cannot reach the agent at http://127.0.0.1:1: connection refused: is it running? \
-                    --http says where\n";
+                    Set its address with --http\n";
     for command in ["members", "quorum", "discovery", "self", "info", "leave", "health"] {
         assert_eq!(run([command, "--http", "127.0.0.1:1"]), Ended::failed(1, expected), "{command}");
     }
     let Ended { code, out, error } =
         run(["wait", "--for", "joined", "--timeout", "300ms", "--http", "127.0.0.1:1"]);
     let expected = "timed out after 300ms: cannot reach the agent at http://127.0.0.1:1: connection refused: is it \
-                    running? --http says where\n";
+                    running? Set its address with --http\n";
     assert_eq!((code, out.as_str(), error.as_str()), (3, "", expected));
 }
 
@@ -269,7 +269,7 @@ fn each_command_of_the_page_on_faults_finds_none_where_all_is_well() {
         let at = agents[0].at();
         let words: Vec<&str> = words.chain([at.as_str()]).collect();
         within(BOUND, || match run(&words) {
-            ended if ended.code == 0 || ended.error.contains("this agent asks no server") => Ok(()),
+            ended if ended.code == 0 || ended.error.contains("this agent has no server driver") => Ok(()),
             ended => Err(format!("{line}: {ended:?}")),
         });
     }
@@ -284,12 +284,12 @@ fn join_and_leave_act_on_the_agent() {
     let Ended { code, out, .. } = run(["join", &agent.at(), "127.0.0.1:1"]);
     assert!(code == 1 && out.starts_with("127.0.0.1:1 failed: "), "{out}");
     let expected = format!(
-        "chronik-agent: the agent at http://{} refused /v1/join: \"db1\" is no address: send ADDR or ADDR:PORT; names \
-         are not looked up here, --retry-join does that\n",
+        "chronik-agent: the agent at http://{} refused /v1/join: \"db1\" is not a valid address: send ADDR or ADDR:PORT; \
+         for a host name, use --retry-join\n",
         agent.http
     );
     assert_eq!(run(["join", &agent.at(), "db1"]), Ended::failed(1, expected));
-    assert_eq!(run(["leave", &agent.at()]), Ended::succeeded("the agent has left and stops\n"));
+    assert_eq!(run(["leave", &agent.at()]), Ended::succeeded("the agent has left and is stopping\n"));
     assert_eq!(agent.wait_for_end(), 0);
 }
 
@@ -316,7 +316,7 @@ fn completions_and_manual_pages_are_printed() {
     }
     assert!(run(["man", "wait"]).out.contains("wait"));
     let expected =
-        "chronik-agent: there is no command `nothing`: `chronik-agent --help` lists those that there are\n";
+        "chronik-agent: unknown command `nothing`: `chronik-agent --help` lists the commands\n";
     assert_eq!(run(["man", "nothing"]), Ended::failed(64, expected));
 }
 
@@ -394,7 +394,7 @@ fn a_round_trip_is_measured_estimated_or_not_known() {
         code == 0 && text.starts_with("a <-> b: ") && text.contains(" ms, estimated, within about "),
         "{text}{error}"
     );
-    let unknown = "`to=nobody` is no member's name or id: /v1/members lists names and ids\n";
+    let unknown = "`to=nobody` does not match any member's name or id: /v1/members lists names and ids\n";
     assert_eq!(run(["rtt", &a.at(), "nobody"]), Ended::failed(2, unknown));
     let Ended { code, error, .. } = run(["rtt", &a.at(), "a"]);
     assert!(code == 1 && error.contains("are both"), "{error}");
@@ -445,7 +445,7 @@ fn a_check_finds_what_a_start_would_find_on_this_host() {
     fs::create_dir(&state).unwrap();
     fs::write(format!("{state}/node.json"), "nonsense").unwrap();
     let Ended { code, error, .. } = check();
-    assert!(code == 1 && error.contains("node.json does not read"), "{error}");
+    assert!(code == 1 && error.contains("node.json is unreadable"), "{error}");
     fs::remove_dir_all(&state).unwrap();
 
     // The ports are those of the agent that runs with this configuration.

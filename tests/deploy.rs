@@ -32,10 +32,10 @@ fn the_example_configuration_is_accepted() {
     let expected = format!(
         "cluster     chronik\nnode name   box\nrole        server\ngossip      127.0.0.1:0 over UDP and TCP\n\
          advertised  127.0.0.1:0 (the address that --bind names)\nhttp        http://127.0.0.1:7947\n\
-         http token  none: everybody on this host may change things\n\
-         state       {state}\nencryption  none: everybody who reaches the gossip port can join\nprofile     lan\nfounding    once 3 servers are there\n\
+         http token  none: any user on this host can make changes\n\
+         state       {state}\nencryption  none: any host that can reach the gossip port can join\nprofile     lan\nfounding    once 3 servers are present\n\
          endpoints   raft=:5001, kafka=:9092, wal=:9291\ntags        zone=a\n\
-         server      chronik, asked at http://127.0.0.1:6092\n\
+         server      chronik, queried at http://127.0.0.1:6092\n\
          seeds       provider=static addrs=node-1.example.com,node-2.example.com,node-3.example.com\n"
     );
     assert_eq!((code, plan, error), (0, expected, String::new()));
@@ -52,7 +52,7 @@ fn the_environment_in_the_compose_file_is_accepted() {
         settings,
         &[
             "seeds       provider=static addrs=agent-1,agent-2,agent-3",
-            "server      etcd, asked at http://etcd-3:2379",
+            "server      etcd, queried at http://etcd-3:2379",
             "endpoints   peer=etcd-3:2380, client=etcd-3:2379",
         ],
     );

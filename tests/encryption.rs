@@ -99,7 +99,7 @@ fn the_keys_of_a_running_cluster_change_and_no_member_is_called_failed() {
     let Ended { code, out: table, .. } = keys(&["use", &second]);
     assert_eq!(code, 0, "{table}");
     let Ended { code, out: table, .. } = keys(&["remove", &second]);
-    assert!(code == 1 && table.contains("is the one that sends: use another one first"), "{table}");
+    assert!(code == 1 && table.contains("is the primary key, used for sending: use another one first"), "{table}");
     // A member that is away meanwhile is named, and gets its keys when it is back.
     c.kill();
     let Ended { code, out: table, .. } = keys(&["list"]);
@@ -167,7 +167,7 @@ fn another_key_is_named_on_both_sides_and_mended_by_the_file_alone() {
         let trouble = d.get("/v1/info").json()["encryption"]["trouble"].clone();
         let text = trouble.as_str().unwrap_or_default();
         if text
-            .ends_with("line 1 is no key: write the base64 of 32 bytes, as `chronik-agent keygen` prints it")
+            .ends_with("line 1 is not a valid key: write the base64 of 32 bytes, as `chronik-agent keygen` prints it")
         {
             Ok(())
         } else {
@@ -240,7 +240,7 @@ fn an_agent_that_is_to_encrypt_does_not_start_without_a_good_key() {
     assert!(code == 64 && error.contains(&format!("chmod 600 {path}")), "{error}");
     fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
     let (code, error) = check(&["--encrypt-key-file", &path]);
-    assert!(code == 64 && error.contains("line 1 is no key"), "{error}");
+    assert!(code == 64 && error.contains("line 1 is not a valid key"), "{error}");
     let (code, error) = check(&["--encrypt-key-file", "/nowhere/keys"]);
     assert!(code == 64 && error.contains("--encrypt-key-file /nowhere/keys: No such file"), "{error}");
 }
@@ -251,11 +251,11 @@ fn an_agent_without_keys_says_how_to_get_them() {
     let (status, detail) = agent.get("/v1/keys").problem();
     assert_eq!(
         (status, detail.as_str()),
-        (409, "this agent was started without keys: give every agent --encrypt-key-file first")
+        (409, "this agent was started without gossip keys: give every agent --encrypt-key-file first")
     );
     for (path, body, wanted) in [
-        ("/v1/keys/install", r#"{"key":"c2VjcmV0"}"#, "`key` is no key: "),
-        ("/v1/keys/use", r#"{"id":"12"}"#, "`id`: that is no key id: "),
+        ("/v1/keys/install", r#"{"key":"c2VjcmV0"}"#, "`key` is not a valid gossip key: "),
+        ("/v1/keys/use", r#"{"id":"12"}"#, "`id`: invalid key id: "),
     ] {
         let (status, detail) = agent.post(path, body).problem();
         assert!(status == 400 && detail.starts_with(wanted) && !detail.contains("c2VjcmV0"), "{detail}");

@@ -140,7 +140,7 @@ fn exec_fills_several_files_and_leaves_them_alone_once_the_server_has_data() {
     let kept = exec(&[], &shown);
     assert!(kept.out.ends_with("\n1newer"), "{kept:?}");
     let expected =
-        format!("{} is kept, since the server holds data: --rewrite writes it anew\n", path("server.cfg"));
+        format!("{} is kept, since the server holds data: --rewrite overwrites it\n", path("server.cfg"));
     assert_eq!(kept.error, expected);
     assert!(exec(&["--rewrite"], &shown).out.ends_with("\n1box "));
 }
@@ -185,7 +185,7 @@ fn exec_lets_no_name_add_anything_to_a_configuration() {
     let exec =
         |word: &str| run(["exec", &agent.at(), "--timeout", "30s", "--attest", &data, "--", "echo", word]);
     let refused = exec("{name: \"{{ founders[0].name }}\"}");
-    assert!(refused.code == 1 && refused.error.contains("write `| tojson` behind it"), "{refused:?}");
+    assert!(refused.code == 1 && refused.error.contains("append `| tojson`"), "{refused:?}");
     let quoted = exec("{\"name\": {{ founders[0].name | tojson }}}");
     let read: Value = serde_json::from_str(&quoted.out).unwrap_or_else(|error| panic!("{error}: {quoted:?}"));
     assert_eq!(read, json!({"name": name}));

@@ -30,11 +30,11 @@ fn a_failed_member_is_forgotten_everywhere_within_a_second_and_comes_back_when_i
     let refused = forget(&a, "c");
     assert_eq!(refused.code, 1);
     let remedy =
-        "is alive: stop its agent first, with `chronik-agent leave` beside it, and then say it again";
+        "is alive: stop its agent first, with `chronik-agent leave` on its host, and then retry";
     assert!(refused.error.contains(remedy), "{refused:?}");
     let asked = run(["forget", "c", &a.at()]);
     assert_eq!(asked.code, 1);
-    assert!(asked.error.contains("--yes is needed"), "{asked:?}");
+    assert!(asked.error.contains("pass --yes"), "{asked:?}");
     c.kill();
     within(Duration::from_secs(30), || all_say([&a, &b], &[("a", "alive"), ("b", "alive"), ("c", "failed")]));
     let forgotten = forget(&a, "c");
@@ -65,7 +65,7 @@ fn a_member_that_was_only_out_of_reach_is_back_as_soon_as_it_speaks() {
     for agent in [&a, &b] {
         let forgotten = forget(agent, "c");
         assert!(
-            forgotten.out.contains("without --encrypt-key-file say it on every other one, too: "),
+            forgotten.out.contains("without --encrypt-key-file run the same command on every other node too: "),
             "{forgotten:?}"
         );
         within(Duration::from_secs(10), || all_say([agent], &[("a", "alive"), ("b", "alive")]));
@@ -86,12 +86,12 @@ fn whom_nobody_knows_is_not_forgotten() {
         |path: &str| agent.send(&format!("DELETE {path} HTTP/1.1\r\nHost: localhost\r\n"), "").problem();
     let (status, detail) = send("/v1/members/00000000-0000-0000-0000-000000000009");
     assert_eq!(status, 404);
-    assert!(detail.ends_with("is known here: `chronik-agent members` lists those that are"), "{detail}");
+    assert!(detail.ends_with("is known here: `chronik-agent members` lists the known nodes"), "{detail}");
     let (status, detail) = send("/v1/members/box");
     assert_eq!(status, 400);
     assert!(detail.ends_with("`chronik-agent members` lists the ids"), "{detail}");
     let me = agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
     let (status, detail) = send(&format!("/v1/members/{me}"));
     assert_eq!(status, 409);
-    assert!(detail.contains("type `chronik-agent leave`"), "{detail}");
+    assert!(detail.contains("run `chronik-agent leave`"), "{detail}");
 }

@@ -296,7 +296,7 @@ fn a_first_start_that_failed_on_all_is_tried_again_once_all_are_seen_to_be_blank
     }
     let alone = exec(0, "3s", &["echo", "STARTED"]).wait_with_output().unwrap();
     let error = String::from_utf8(alone.stderr).unwrap();
-    assert!(alone.status.code() == Some(3) && error.contains("are not all seen to be blank"), "{error}");
+    assert!(alone.status.code() == Some(3) && error.contains("are not all confirmed to have no data"), "{error}");
     let again: Vec<_> = (0..3).map(|at| exec(at, "30s", &["echo", "STARTED"])).collect();
     for child in again {
         let output = child.wait_with_output().unwrap();
@@ -348,18 +348,18 @@ fn an_operator_overrides_and_resets() {
     let say = |at: usize| run(["bootstrap", "override", &agents[at].at(), "--founders", &two, "--yes"]);
     let Ended { code, out: told_first, error: remark } = say(0);
     assert_eq!(code, 0, "{remark}");
-    assert!(remark.starts_with("This bootstraps a new cluster in the place of cluster "), "{remark}");
+    assert!(remark.starts_with("This bootstraps a new cluster in place of cluster "), "{remark}");
     assert!(
-        remark.contains("node-2 takes no operator's word from others without --encrypt-key-file"),
+        remark.contains("node-2 does not accept operator commands from other agents without --encrypt-key-file"),
         "{remark}"
     );
-    assert!(told_first.ends_with(" once the same was said there, too\n"), "{told_first}");
+    assert!(told_first.ends_with(" once the same command has been run on those nodes too\n"), "{told_first}");
     assert_eq!(
         wait_until(&agents[1], LOOK, |answer| answer["overrides"] != json!([]))["cluster_id"],
         before["cluster_id"]
     );
     let Ended { code, out: told_all, error } = say(1);
-    assert!(code == 0 && told_all.ends_with(" is to be bootstrapped\n"), "{told_all}{error}");
+    assert!(code == 0 && told_all.ends_with(" will be bootstrapped\n"), "{told_all}{error}");
     let another = |answer: &Value| answer["cluster_id"] != before["cluster_id"];
     let answers: Vec<Value> = agents.iter().map(|agent| wait_until(agent, LOOK, another)).collect();
     let mut decisions: Vec<&str> =
@@ -371,8 +371,8 @@ fn an_operator_overrides_and_resets() {
     let cluster = answers[0]["cluster_id"].as_str().unwrap();
     let refused = agents[0].post("/v1/bootstrap/override", &json!({"founders": [id(0)]}).to_string());
     let expected = format!(
-        "cluster {cluster} is established here: an override would make a second one beside it; if its data is lost in any case, say \
-         --i-will-lose-data"
+        "cluster {cluster} is established here: an override would create a second cluster (split brain); \
+         if its data is lost anyway, pass --i-will-lose-data"
     );
     assert_eq!(refused.problem(), (409, expected));
     let refused = agents[0].post("/v1/bootstrap/reset", "{}");
@@ -415,7 +415,7 @@ fn an_operator_says_who_votes_after_a_repair_and_the_dead_do_not_outvote_the_liv
     let me = agents[0].get("/v1/self").json()["id"].as_str().unwrap().to_owned();
     let Ended { code, out, error } = run(["bootstrap", "adopt", "--voter", &me, "--yes", &agents[0].at()]);
     assert!(code == 0 && out.contains(&format!("cluster {cluster} is adopted")), "{out}{error}");
-    assert!(error.contains("what was reported of its voters before counts no more"), "{error}");
+    assert!(error.contains("replacing all earlier reports of its voters"), "{error}");
     agents.iter().for_each(|agent| counts(agent, 1));
     assert_eq!(agents[2].put("/v1/bootstrap/established", &voters(&[1, 2, 3], 95)).status(), 200);
     agents.iter().for_each(|agent| counts(agent, 1));
@@ -434,7 +434,7 @@ fn an_override_that_a_founder_refuses_changes_nothing_and_is_taken_back() {
     let Ended { code, out, error } =
         run(["bootstrap", "override", &agents[0].at(), "--founders", &ids.join(","), "--yes"]);
     assert_eq!((code, out.as_str()), (1, ""), "{error}");
-    assert!(error.contains("node-2 has a server that has begun, or holds data"), "{error}");
+    assert!(error.contains("node-2 has a server that has been started, holds data, or was told to start"), "{error}");
     let waits = |answer: &Value| answer["reasons"][0]["code"] == "override_pending";
     wait_until(&agents[2], LOOK, waits);
     let answer = wait_until(&agents[0], LOOK, waits);
@@ -485,7 +485,7 @@ fn two_foundings_that_meet_stop_nobody_but_those_who_are_of_neither() {
     let Ended { code: exit, out, error } =
         run(["bootstrap", "resolve", "--keep", kept, "--yes", &fresh.at()]);
     assert!(
-        exit == 0 && out.contains("without --encrypt-key-file say it on every other one"),
+        exit == 0 && out.contains("without --encrypt-key-file run the same command on every other node"),
         "{out}{error}"
     );
     assert_eq!(wait_for_decision(&fresh, "join")["cluster_id"], ours["cluster_id"]);
@@ -532,13 +532,13 @@ fn every_refusal_names_field_value_and_remedy() {
     let id = "00000000-0000-0000-0000-000000000001";
     let put = |path: &str, body: Value| agent.put(path, &body.to_string()).problem();
     let established = |body: Value| put("/v1/bootstrap/established", body);
-    let server_id = "`server_id`: \"\" is no server id: 1 to 128 bytes without control characters";
+    let server_id = "`server_id`: \"\" is not a valid server id: 1 to 128 bytes without control characters";
     let answer = put("/v1/server", json!({"server_id": "", "has_state": false}));
     assert_eq!(answer, (400, server_id.to_owned()));
-    let cluster_id = "`cluster_id`: \"x\" is no cluster id: a UUID as `chronik-agent bootstrap` prints it";
+    let cluster_id = "`cluster_id`: \"x\" is not a valid cluster id: a UUID as `chronik-agent bootstrap` prints it";
     assert_eq!(established(json!({"cluster_id": "x"})), (400, cluster_id.to_owned()));
     for (voter, expected) in [
-        (json!({"id": "x"}), "`voters[0].id`: \"x\" is no node id: "),
+        (json!({"id": "x"}), "`voters[0].id`: \"x\" is not a valid node id: "),
         (
             json!({"id": "x", "endpoint": {"raft": "a:1"}}),
             "`voters[0]` must name one of `id`, `ordinal` and `endpoint`: send {",
@@ -553,7 +553,7 @@ fn every_refusal_names_field_value_and_remedy() {
     let (status, detail) = agent.post("/v1/bootstrap/override", r#"{"founders":[]}"#).problem();
     assert!(status == 400 && detail.starts_with("`founders` is empty: send {"), "{detail}");
     let unknown = agent.post("/v1/bootstrap/override", &json!({"founders": [id]}).to_string());
-    let expected = format!("no server {id} is known: `chronik-agent members` lists those that are");
+    let expected = format!("no server {id} is known: `chronik-agent members` lists the known servers");
     assert_eq!(unknown.problem(), (409, expected));
 }
 
@@ -589,7 +589,7 @@ fn a_certificate_is_verified_without_an_agent_and_proves_nothing_once_it_is_chan
         out.contains(answer["cluster_id"].as_str().unwrap()) && out.matches(": signed").count() == 3,
         "{out}"
     );
-    assert!(out.contains("not that no other cluster of this name exists"), "{out}");
+    assert!(out.contains("does not prove that it is the only cluster with this name"), "{out}");
     let mine = file("mine", &format!("# ours\n{}\n", ids.join("\n")));
     assert_eq!(run(["bootstrap", "verify", &whole_file, "--ids", &mine]).code, 0);
     let two = file("two", &ids[..2].join("\n"));
@@ -606,13 +606,13 @@ fn a_certificate_is_verified_without_an_agent_and_proves_nothing_once_it_is_chan
     let mut fewer = certificate;
     fewer["acceptances"].as_array_mut().unwrap().pop();
     for (changed, why) in
-        [(moved, "not all of one ballot"), (fewer, "too few servers have accepted it: 2 of 3")]
+        [(moved, "not all for the same ballot"), (fewer, "too few servers have accepted it: 2 of 3")]
     {
         let Ended { code, error, .. } =
             run(["bootstrap", "verify", &file("changed.json", &changed.to_string())]);
         assert!(code == 1 && error.contains("NOT PROVEN") && error.contains(why), "{error}");
     }
-    for (text, why) in [("{}", "no `certificate` in it"), ("torn", "it is no JSON")] {
+    for (text, why) in [("{}", "the file has no `certificate`"), ("torn", "invalid JSON")] {
         let Ended { code, error, .. } = run(["bootstrap", "verify", &file("bad", text)]);
         assert!(code == 1 && error.contains(why) && error.contains("bootstrap --format json"), "{error}");
     }
