@@ -1,4 +1,4 @@
-//! The addresses that agents gossip on and give to others: IPv6, both families at once, interfaces, networks, sockets.
+//! Tests bind and advertise addresses: IPv6, dual stack, interfaces, networks and Unix sockets.
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ fn the_agents_own_address_among_the_seeds_is_no_join() {
     let a = start("a", "0.0.0.0:0", &["--advertise", "lo", "--log-level", "debug"]);
     let answer = a.post("/v1/join", &format!("{{\"addrs\":[\"{}\"]}}", addr(&a))).json();
     assert_eq!(answer["results"][0]["error"], "this is the agent's own address", "{answer}");
-    // The address that it binds to, which is not the one that it advertises.
+    // Try another address that the agent is bound to but does not advertise.
     let port = addr(&a).rsplit_once(':').unwrap().1.to_owned();
     let answer = a.post("/v1/join", &format!("{{\"addrs\":[\"{own}:{port}\"]}}")).json();
     assert_eq!(answer["results"][0]["error"], "this is the agent's own address", "{answer}");

@@ -1,4 +1,4 @@
-//! The HTTP API of a running agent: every endpoint, and every error with its whole answer.
+//! Tests the HTTP API of a running agent: every endpoint, and the full text of every error.
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},
@@ -162,7 +162,7 @@ fn a_long_poll_ends_with_its_time_or_at_once_for_a_foreign_index() {
     let index = agent.get("/v1/discovery").header("x-chronik-index").to_owned();
     let waited = agent.get(&format!("/v1/discovery?index={index}&wait=20ms"));
     assert_eq!((waited.status(), waited.header("x-chronik-index")), (200, index.as_str()));
-    // An answer that waited for a change would take longer than the test's client does.
+    // If this request blocked, the test's client would time out.
     let future = agent.get("/v1/members?index=123456789&wait=10m");
     assert_eq!(future.status(), 200);
 }
@@ -292,13 +292,13 @@ fn a_join_says_how_each_address_ended() {
     assert!(answer["results"][0]["error"].is_string());
 }
 
-/// An event of the stream.
+/// A server-sent event from `/v1/events`.
 struct Event {
     name: String,
     data: Value,
 }
 
-/// The events of an agent as they come.
+/// Returns an iterator over the agent's event stream.
 fn events(agent: &Agent) -> impl Iterator<Item = Event> {
     let mut stream = TcpStream::connect(agent.http).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
@@ -359,7 +359,7 @@ fn a_unix_socket_is_for_owner_and_group_and_goes_with_the_agent() {
     let mut agent = Agent::start(&["--http", "unix:DIR/api.sock"]);
     let path = agent.dir.0.join("api.sock").display().to_string();
     assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o660);
-    // A browser cannot open a unix socket, so that any host name is accepted.
+    // A browser cannot open a Unix socket, so any host name is accepted.
     let answer = over_unix(&path, "GET /livez HTTP/1.1\r\nHost: anything\r\n");
     assert_eq!((answer.status(), answer.body.as_str()), (200, "ok\n"));
     agent.post("/v1/leave", "");

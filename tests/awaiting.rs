@@ -1,17 +1,17 @@
-//! Waiting for a condition, with a bound: the one place in the tests where a thread sleeps. And the real clock.
+//! Polls for a condition with a timeout, and reads the real clock. This is the only place where test threads sleep.
 
 use std::{
     thread,
     time::{Duration, Instant},
 };
 
-/// Interval between two looks; well below every time that a test measures.
+/// Polling interval, well below any duration that a test measures.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// Looks until the condition holds; returns what was found and how long it took.
+/// Polls `look` until it succeeds, and returns its result and the elapsed time.
 ///
 /// # Panics
-/// With what was missing last, if the condition does not hold within `bound`.
+/// Panics with the last error if `look` does not succeed within `bound`.
 #[track_caller]
 pub(crate) fn within<T>(bound: Duration, mut look: impl FnMut() -> Result<T, String>) -> (T, Duration) {
     let begin = now();
@@ -25,7 +25,7 @@ pub(crate) fn within<T>(bound: Duration, mut look: impl FnMut() -> Result<T, Str
     }
 }
 
-/// Real time: real processes are measured in it, and a simulation may begin at any instant.
+/// Returns the real time, for timing real processes and as an arbitrary start time for simulations.
 #[expect(clippy::disallowed_methods, reason = "the agents under test run on it")]
 pub(crate) fn now() -> Instant {
     Instant::now()

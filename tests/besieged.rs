@@ -1,14 +1,15 @@
-//! A short siege: the bounds that do not depend on how busy the machine is. The long one is a measurement.
+//! Runs a short denial-of-service test of the limits that do not depend on machine load. The long version is a
+//! benchmark.
 
 use crate::siege::{Keys, Row, besiege};
 
-/// Length of each siege.
+/// Duration of each attack.
 const SECONDS: u64 = 6;
 
 fn assert_bounds(keys: Keys) {
     let rows = besiege(SECONDS, keys);
     rows.iter().for_each(|row| eprintln!("{row}"));
-    // An answer takes as long as the machine is busy, and a development build is larger.
+    // Latency depends on machine load, and a debug build uses more memory.
     let holds = |row: &Row| match row.unit {
         "ms" => true,
         "MiB" => row.measured <= 1.5 * row.bound,

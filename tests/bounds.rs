@@ -1,5 +1,5 @@
-//! Clients that want too much, send too slowly or never read: each is bounded, and neither the agent nor its other
-//! clients notice. The costs are printed.
+//! Tests the limits on HTTP clients that request too much, send too slowly or never read. Neither the agent nor its
+//! other clients may be affected. Prints memory use and latency.
 
 use std::{
     io::{ErrorKind, Read, Write},
@@ -15,9 +15,9 @@ use crate::{
     running::Agent,
 };
 
-/// Time for a request: head, body and answer have 10 s each, and the machine may be busy.
+/// Request timeout: the agent allows 10 s each for head, body and response, and the machine may be busy.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Growth of memory that is allowed: 1,024 heads of 16 KiB, and twice as much for the allocator.
+/// Allowed memory growth: 1,024 request heads of 16 KiB, plus twice that for allocator overhead.
 const MAY_GROW_KB: u64 = 48 * 1024;
 
 fn agent() -> Agent {
@@ -27,7 +27,7 @@ fn agent() -> Agent {
     Agent::start(&[])
 }
 
-/// 99th percentile of the times of `requests` requests, each over a connection of its own.
+/// Returns the 99th percentile latency of `requests` requests, each on a new connection.
 pub(crate) fn p99(agent: &Agent, requests: usize) -> Duration {
     let mut took: Vec<Duration> = (0..requests)
         .map(|_| {
@@ -50,14 +50,14 @@ fn connect(agent: &Agent) -> TcpStream {
 fn read_rest(stream: &mut TcpStream) -> String {
     let mut text = Vec::new();
     match stream.read_to_end(&mut text) {
-        // Bytes that the agent has not read turn the end into a reset.
+        // If the agent closes the connection with unread data, the client sees a reset.
         Err(error) if error.kind() != ErrorKind::ConnectionReset => panic!("{error}"),
         _ => String::from_utf8_lossy(&text).into_owned(),
     }
 }
 
-/// Longest time of an answer beside slow clients: far above the measured times, far below the seconds that slow clients
-/// are given.
+/// Maximum latency while slow clients are connected: far above the measured values, far below the timeouts for slow
+/// clients.
 const PROMPT: Duration = Duration::from_secs(1);
 
 #[test]
@@ -111,7 +111,7 @@ fn a_thousand_long_polls_cost_little_and_wake_at_once() {
 fn slow_clients_are_given_up_and_hold_nobody_up() {
     let agent = agent();
     let (before, quiet) = (resident_kb(agent.pid()), p99(&agent, 200));
-    // Heads that never end and are as large as allowed; with the other slow clients they take all places but 64.
+    // Send large request heads that never end. With the other slow clients, they use all but 64 connection slots.
     let ask = |head: &str| {
         let mut stream = connect(&agent);
         stream.write_all(head.as_bytes()).unwrap();
@@ -140,7 +140,7 @@ fn slow_clients_are_given_up_and_hold_nobody_up() {
     }
 }
 
-/// Sends requests and never reads, until no more fit.
+/// Sends requests without reading responses until the socket's buffers are full.
 fn fill(stream: &mut TcpStream) {
     stream.set_nonblocking(true).unwrap();
     let request = "GET /ui HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(100);
@@ -153,7 +153,7 @@ fn fill(stream: &mut TcpStream) {
                 Ok(_) => full = None,
             }
         }
-        // Full at two looks means that the agent has stopped reading, because its answers are not read.
+        // If the buffer stays full across polls, the agent has stopped reading because its responses are not read.
         let looked = full.get_or_insert_with(now);
         (looked.elapsed() > Duration::from_millis(30)).then_some(()).ok_or_else(|| "room".to_owned())
     });
@@ -166,7 +166,7 @@ fn more_connections_than_there_are_places_wait_and_are_served_in_the_end() {
     let idle: Vec<_> = (0..1100).map(|_| connect(&agent)).collect();
     let during = resident_kb(agent.pid());
     let begin = now();
-    // This request waits behind all of them in the queue, until the silent ones are given up.
+    // This request is queued behind the idle connections until they time out.
     assert_eq!(agent.get("/livez").status(), 200);
     eprintln!(
         "1,100 idle connections: RSS {before} -> {during} kB, the next was served after {:?}",

@@ -1,6 +1,6 @@
-//! The campaigns with which the papers on Lifeguard and Rapid measured failure detectors, run in the simulated world:
-//! anomalies, and asymmetric loss. A share of each runs as a test; the whole are measurements. Each measurement prints a
-//! line of raw results, and adds it to the file that `SIM_RESULTS` names; CONTRIBUTING.md has the commands.
+//! Simulates the failure detector experiments from the Lifeguard and Rapid papers: stalled members and asymmetric
+//! packet loss. A subset of each runs as a test; the full versions are benchmarks. Each benchmark prints a line of raw
+//! results and appends it to the file that `SIM_RESULTS` names. CONTRIBUTING.md has the commands.
 
 mod asymmetric;
 mod lifeguard;
@@ -14,7 +14,7 @@ use crate::environment;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Prints a line of raw results of any measurement in the simulated world, and adds it to the file.
+/// Prints a line of raw simulation results, and appends it to the `SIM_RESULTS` file if that is set.
 pub(crate) fn print_result(line: &Value) {
     eprintln!("{line}");
     if let Some(file) = environment::text("SIM_RESULTS") {

@@ -1,4 +1,4 @@
-//! The command line: exit codes, and every message whole.
+//! Tests the command line: exit codes and the full text of messages.
 
 use std::{
     fs,
@@ -373,7 +373,7 @@ fn a_round_trip_is_measured_estimated_or_not_known() {
         let Ended { out: text, .. } = run(["rtt", &agent.at(), from, to, "--format", "json"]);
         serde_json::from_str::<serde_json::Value>(&text).unwrap()
     };
-    // One pair, as its two ends and as the third member see it, once all have been probed.
+    // Check one pair as seen from both ends and from the third member, once all have been probed.
     within(Duration::from_secs(30), || {
         for (agent, from, to, basis) in
             [(&a, "a", "b", "measured"), (&b, "a", "b", "measured"), (&c, "a", "b", "estimated")]
@@ -413,7 +413,7 @@ fn the_demo_shows_agents_that_find_each_other_and_cleans_up() {
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(demo.stdout.take().unwrap()).lines().map_while(Result::ok);
-    // The output ends with the demo. It is kept open, because a demo without readers ends by itself.
+    // Keep the pipe open, because the demo exits when its output has no reader.
     let met = lines.find(|line| line.contains("running; sees 2 alive"));
     assert!(met.is_some());
     let sent = std::process::Command::new("kill").args(["-INT", &demo.id().to_string()]).status();
@@ -423,7 +423,7 @@ fn the_demo_shows_agents_that_find_each_other_and_cleans_up() {
     assert_eq!(fs::read_dir(&dir.0).unwrap().count(), 0, "state and logs are gone");
 }
 
-/// All that a start would stumble over is said, and nothing is changed by looking.
+/// `--check` reports every problem that would prevent startup, and changes nothing.
 #[test]
 fn a_check_finds_what_a_start_would_find_on_this_host() {
     let addr = loopback().to_string();
@@ -448,7 +448,7 @@ fn a_check_finds_what_a_start_would_find_on_this_host() {
     assert!(code == 1 && error.contains("node.json is unreadable"), "{error}");
     fs::remove_dir_all(&state).unwrap();
 
-    // The ports are those of the agent that runs with this configuration.
+    // Ports held by the agent that runs with this same configuration are not a problem.
     let mut agent = program().args(flags).stderr(Stdio::null()).spawn().unwrap();
     within(Duration::from_secs(10), || TcpStream::connect(&api).map_err(|error| error.to_string()));
     let checked = check();

@@ -1,4 +1,4 @@
-//! Several running agents, each on a loopback address of its own, and their lists of each other.
+//! Starts several agents, each on its own loopback address, and checks their member lists.
 
 use std::{
     collections::BTreeMap,
@@ -12,17 +12,17 @@ use crate::{
     running::{Agent, Dir},
 };
 
-/// A loopback address that no other test uses: the process gives two bytes, a counter the third. So every agent may
-/// have the default port, and the test knows its address before it starts.
+/// Returns a loopback address that no other test uses: two bytes come from the process id and one from a counter. Every
+/// agent can thus use the default port, and its address is known before it starts.
 pub(crate) fn loopback() -> Ipv4Addr {
-    // Some addresses are EC2 instances of a test, and EC2 gives away none that ends in 0 to 3.
+    // Some tests use these as EC2 instance addresses, which never end in 0 to 3.
     static NEXT: AtomicU8 = AtomicU8::new(4);
     let [.., high, low] = std::process::id().to_be_bytes();
     // 127.0 is taken by tests that bind to 127.0.0.1, and 127.255 holds the broadcast address.
     Ipv4Addr::new(127, high.clamp(1, 254), low, NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Addresses for `count` agents, and the list of them as `--join` takes it.
+/// Returns addresses for `count` agents, and the same addresses as a `--join` value.
 pub(crate) fn addrs(count: usize) -> (Vec<String>, String) {
     let addrs: Vec<_> = (0..count).map(|_| loopback().to_string()).collect();
     let seeds = addrs.join(",");
@@ -34,7 +34,7 @@ pub(crate) fn start(name: &str, bind: &str, flags: &[&str]) -> Agent {
     Agent::launch(Dir::new(), &[&["--node-name", name, "--bind", bind], flags].concat())
 }
 
-/// Starts `a`, `b` and `c` with one static list and these flags, and waits until all list three.
+/// Starts `a`, `b` and `c` with the same static seeds and `flags`, and waits until each lists all three as alive.
 pub(crate) fn trio(flags: &[&str]) -> [Agent; 3] {
     let (addrs, seeds) = addrs(3);
     let flags = [&["--join", &seeds, "--bootstrap-expect", "3"], flags].concat();
@@ -44,13 +44,13 @@ pub(crate) fn trio(flags: &[&str]) -> [Agent; 3] {
     agents
 }
 
-/// The status of each member, by name, as this agent lists them.
+/// Returns the status of each member that this agent lists, by name.
 pub(crate) fn statuses(agent: &Agent) -> BTreeMap<String, String> {
     let members = agent.get("/v1/members").json();
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
     let listed = members["members"].as_array().unwrap().iter();
     let mut listed: Vec<_> = listed.map(|member| (text(&member["name"]), text(&member["status"]))).collect();
-    // Of several lives under one name the living one is meant, which the last of them replaces here.
+    // If several members share a name, prefer the alive one: it sorts last and overwrites the others.
     listed.sort_by_key(|(_, status)| status == "alive");
     listed.into_iter().collect()
 }
@@ -71,7 +71,7 @@ pub(crate) fn all_say<'a>(
     Ok(())
 }
 
-/// True if the log of this agent ever said that a member had this status.
+/// Returns whether the agent has ever logged this status for the named member.
 pub(crate) fn ever_said(agent: &Agent, name: &str, status: &str) -> bool {
     let said =
         |line: &&str| line.contains(&format!("name={name} ")) && line.contains(&format!(" status={status}"));

@@ -1,4 +1,4 @@
-//! Clusters that form, split, heal and restart, in the simulated world.
+//! Simulates clusters that form, partition, heal and restart.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use chronik_agent::gossip::Timing;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A cluster of `count` that has come together.
+/// Returns a simulated cluster of `count` members that has converged.
 pub(crate) fn cluster(seed: u64, count: usize) -> (World, Vec<Node>) {
     form(World::new(seed), seed, count)
 }
 
-/// Members of this world that have come together; its seed stands in the message.
+/// Starts `count` members in `world` and waits until they converge. `seed` is only used in the failure message.
 pub(crate) fn form(mut world: World, seed: u64, count: usize) -> (World, Vec<Node>) {
     let nodes = world.add_hosts(count, "chronik");
     world.start_all(&nodes);
@@ -50,7 +50,7 @@ fn clusters_of_every_size_form_through_one_seed_whatever_is_lost() {
     }
 }
 
-/// Rumours reach most of them at once, and comparisons soon after it the rest.
+/// Rumours reach most members immediately, and anti-entropy syncs reach the rest soon after.
 #[test]
 fn thirty_that_join_one_after_the_other_know_each_other_after_three_rounds_of_rumours() {
     let bound = 3 * Timing::LAN.gossip_period;
@@ -74,7 +74,7 @@ fn the_cluster_forms_if_any_of_the_first_packets_is_lost() {
             world.network.lose = first..=first + many - 1;
             let nodes = world.add_hosts(3, "chronik");
             world.start_all(&nodes);
-            // Each lost packet may be a stream that is given up after 3 s and dialled again after up to 8.
+            // Each lost packet may cost a 3 s connection timeout and up to 8 s of backoff.
             let limit = (5 + 11 * u32::try_from(many).unwrap()) * SECOND;
             let formed = world.run_until(limit, |world| world.all_agree(&nodes));
             assert!(formed.is_some(), "{many} lost from number {first} on: not formed within {limit:?}");

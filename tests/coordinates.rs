@@ -1,4 +1,4 @@
-//! The coordinates of nodes in the network, which each computes for itself, in the simulated world.
+//! Tests network coordinates, which each node computes for itself, in simulation.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use crate::sim::{Node, World, network::Liar};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Mean of the delays of both hosts themselves, there and back, in seconds.
+/// Mean round-trip delay that the two hosts add to the network latency, in seconds.
 const OWN: f64 = 0.0012;
 
-/// Twenty nodes at random places in a square, 1 to 80 ms from each other.
+/// Starts twenty nodes at random positions in a square, 1 to 80 ms apart.
 fn plane(seed: u64) -> (World, Vec<Node>) {
     let mut world = World::new(seed);
     let nodes = world.add_hosts(20, "chronik");
@@ -28,8 +28,7 @@ fn plane(seed: u64) -> (World, Vec<Node>) {
     (world, nodes)
 }
 
-/// Errors of the estimates by each of `nodes` of the round trips between any two of them, as shares of the round trips,
-/// the least first.
+/// Returns the relative errors of every node's round-trip estimates for every pair of `nodes`, in ascending order.
 fn errors(world: &mut World, nodes: &[Node]) -> Vec<f64> {
     let mut errors = Vec::new();
     for observer in nodes {

@@ -1,4 +1,4 @@
-//! The files in `deploy/` and the flags in docs/reference/flags.md, against the program.
+//! Checks the files in `deploy/` and the flags in docs/reference/flags.md against the binary.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,7 +41,7 @@ fn the_example_configuration_is_accepted() {
     assert_eq!((code, plan, error), (0, expected, String::new()));
 }
 
-/// `tests/compose` starts it, with real etcds.
+/// This only checks the settings; `tests/compose` runs the file with real etcd servers.
 #[test]
 fn the_environment_in_the_compose_file_is_accepted() {
     let compose = std::fs::read_to_string(shipped("compose.yaml")).unwrap();
@@ -58,7 +58,7 @@ fn the_environment_in_the_compose_file_is_accepted() {
     );
 }
 
-/// Checks that an agent with these variables would do what these lines say.
+/// Asserts that `--check` prints all of `lines` when run with these environment variables.
 #[track_caller]
 fn check_plan<S: AsRef<OsStr>>(settings: impl Iterator<Item = (S, S)>, lines: &[&str]) {
     let mut agent = program();
@@ -91,7 +91,7 @@ fn the_environment_on_kubernetes_is_accepted() {
     );
 }
 
-/// systemd gives up after five starts unless it is told otherwise, and the cause may go away a moment later.
+/// By default systemd gives up after five failed starts, although the cause may be temporary.
 #[test]
 fn the_unit_is_started_anew_for_ever() {
     let unit = std::fs::read_to_string(shipped("systemd/chronik-agent.service")).unwrap();
@@ -120,7 +120,7 @@ fn the_page_of_flags_has_them_all_with_their_defaults() {
     assert_eq!(listed, flags.chain(on_the_command_line_only).collect());
 }
 
-/// The first two cells of a row: "`--NAME VALUE`", and the default with or without backticks.
+/// Returns the flag name and the default from the first two cells of a table row, without backticks.
 fn name_and_default(row: &str) -> (String, String) {
     let cells: Vec<_> = row.split(" | ").collect();
     let name = cells[0].trim_start_matches("| `--").split([' ', '`']).next().unwrap();

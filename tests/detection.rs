@@ -1,5 +1,5 @@
-//! Failure detection in the simulated world, each case over several seeds: crashes and silent hosts are known soon; lost
-//! packets, pauses, half-dead machines and one bad prober are not taken for failures of others.
+//! Tests failure detection in simulation, over several seeds. Crashed and unreachable hosts must be detected quickly.
+//! Packet loss, pauses, flapping hosts and a single faulty prober must not get healthy members declared failed.
 
 use std::time::Duration;
 
@@ -19,14 +19,14 @@ use crate::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A cluster that has been together for a while, so that round trips are known.
+/// Returns a cluster that has run long enough to know its round-trip times.
 fn settled(seed: u64, count: usize) -> (World, Vec<Node>) {
     let (mut world, nodes) = cluster(seed, count);
     world.run_for(20 * SECOND);
     (world, nodes)
 }
 
-/// Times of several runs, in seconds.
+/// Summary of the durations of several runs, in seconds.
 #[derive(Debug)]
 struct Figures {
     median: f64,
@@ -40,11 +40,11 @@ fn figures(what: &str, mut took: Vec<Duration>) -> Figures {
     Figures { median, worst }
 }
 
-/// Times until all others know that the last of `count` is gone, one for each seed.
+/// Returns, for each seed, the time from `end` taking the last member down until all others have marked it failed.
 fn known_after(count: usize, seeds: u64, end: impl Fn(&mut World, &[Node], Node)) -> Vec<Duration> {
     let one = |seed| {
         let (mut world, nodes) = settled(seed, count);
-        // Another moment of the probers' rounds for each seed.
+        // Use a different phase of the probe cycle for each seed.
         world.run_for(Duration::from_millis(seed * 37));
         let (gone, others) = nodes.split_last().unwrap();
         end(&mut world, others, *gone);
@@ -54,7 +54,7 @@ fn known_after(count: usize, seeds: u64, end: impl Fn(&mut World, &[Node], Node)
     (0..seeds).map(one).collect()
 }
 
-/// All changes to `Failed` so far.
+/// Returns all transitions to `Failed` so far.
 fn failures(world: &World) -> Vec<Change> {
     world.history.failures().copied().collect()
 }
@@ -79,7 +79,8 @@ fn a_silent_host_is_known_to_all_within_the_goal() {
     }
 }
 
-/// Slow round trips are forgotten by number, so that agents which probed less often for them would remember them for minutes.
+/// Old round-trip samples expire by count, not by age. If slow samples reduced the probe rate, they would linger for
+/// minutes.
 #[test]
 fn soon_after_an_overload_a_silent_host_is_known_as_fast_as_before() {
     let took = known_after(10, 10, |world, others, gone| {
@@ -96,7 +97,7 @@ fn soon_after_an_overload_a_silent_host_is_known_as_fast_as_before() {
     assert!(measured.median <= 1.1 && measured.worst <= 1.6, "{measured:?}");
 }
 
-/// Cuts the last member off for a while, and waits for what comes of it.
+/// Disconnects the last member for `lasts`, reconnects it, and runs for another 5 s.
 pub(crate) fn outage(world: &mut World, nodes: &[Node], lasts: Duration) {
     let (away, others) = nodes.split_last().unwrap();
     world.cut(others, &[*away]);
@@ -120,7 +121,8 @@ fn a_host_may_be_away_for_half_a_second_and_for_longer_where_datagrams_get_lost(
     }
 }
 
-/// Loss that sets in at once meets nodes that have seen none, and take a failed connection for a silent host.
+/// When loss starts suddenly, nodes have no history of it and could mistake a failed connection for an unreachable
+/// host.
 #[test]
 fn the_onset_of_loss_is_no_failure() {
     for (count, loss) in [(3, 0.25), (3, 0.5), (5, 0.5), (10, 0.5)] {
@@ -149,8 +151,8 @@ fn lost_packets_are_no_failures() {
     }
 }
 
-/// Asserts that lost packets alone make no member failed and none renew itself, at any size: in a cluster of two there is
-/// no third member to help with a probe, in one of three there is one.
+/// Asserts that packet loss alone causes no member to be declared failed or to renew its identity. Size matters: a
+/// cluster of two has no member for indirect probes, and a cluster of three has only one.
 fn assert_bears(count: usize, loss: f64, seeds: u64, time: Duration) {
     for seed in 0..seeds {
         let (mut world, nodes) = cluster(seed, count);
@@ -202,7 +204,7 @@ fn a_pause_accuses_nobody_else_and_a_short_one_is_no_failure() {
     }
 }
 
-/// The member stands still for two seconds and runs for a quarter of one, again and again.
+/// The member repeatedly stalls for 2 s and runs for 250 ms.
 #[test]
 fn a_half_dead_member_is_marked_degraded_and_does_not_flap() {
     for seed in 0..share::of(20) {
@@ -223,7 +225,7 @@ fn a_half_dead_member_is_marked_degraded_and_does_not_flap() {
         let failed = failures(&world);
         assert!(marked.is_some_and(|after| after <= 10 * SECOND), "seed {seed}: {marked:?}");
         assert!(failed.iter().all(|failure| failure.subject == 4), "seed {seed}: {failed:?}");
-        // It may be called failed once, before the others know that it comes and goes.
+        // It may be declared failed once, before the others learn that it is flapping.
         let late = failed.iter().filter(|failure| failure.at > begin + 10 * SECOND).count();
         assert_eq!(late, 0, "seed {seed}: it flaps: {failed:?}");
         world.run_for(30 * SECOND);
@@ -231,9 +233,9 @@ fn a_half_dead_member_is_marked_degraded_and_does_not_flap() {
     }
 }
 
-/// A member that was twice wrongly called failed is given thirty times the patience. That ends after a minute in which it
-/// needed none of it, even if packets are lost and it is suspected now and then: if it dies then, all know as soon as of
-/// any other member.
+/// A member that was wrongly declared failed twice gets a thirty times longer suspicion timeout. The extension expires
+/// after a minute in which it was not needed, even if packet loss causes occasional suspicions. A later failure is then
+/// detected as fast as any other.
 #[test]
 fn the_patience_with_a_member_that_came_back_ends_a_minute_after_its_last_outage() {
     for seed in 0..8 {
@@ -271,7 +273,7 @@ fn the_patience_with_a_member_that_came_back_ends_a_minute_after_its_last_outage
 fn one_bad_prober_alone_kills_nobody() {
     for seed in 0..10 {
         let (mut world, nodes) = settled(seed, 10);
-        // It hears nothing, and is heard.
+        // Node 0 can send but receives nothing.
         nodes[1..].iter().for_each(|node| world.cut_one_way(*node, 0));
         world.run_for(30 * SECOND);
         let wrong = |failure: &&Change| failure.observer != 0 && failure.subject != 0;
@@ -310,8 +312,7 @@ fn round_trips_are_known() {
     }
 }
 
-/// Share, in percent, of looks at a member that find it marked degraded, over a minute in which all lose this share of
-/// packets.
+/// Returns the percentage of samples in which a member is marked degraded, over a minute of uniform packet `loss`.
 fn marked_percent(count: usize, loss: f64) -> f64 {
     let (mut marks, mut looks) = (0.0, 0.0);
     for seed in 0..4 {
@@ -330,8 +331,8 @@ fn marked_percent(count: usize, loss: f64) -> f64 {
     percent
 }
 
-/// Loss that all suffer is no reason to mark each of them. Clusters of three are left out: there, half of the reports
-/// about a member come from one other.
+/// Uniform loss must not mark every member degraded. Clusters of three are excluded, because there a single peer makes
+/// half of the reports about a member.
 #[test]
 fn lost_packets_mark_hardly_anybody_as_degraded() {
     for (count, loss, most) in [(10, 0.1, 0.0), (40, 0.1, 0.0), (10, 0.25, 6.0), (40, 0.25, 7.0)] {
@@ -340,7 +341,8 @@ fn lost_packets_mark_hardly_anybody_as_degraded() {
     }
 }
 
-/// A node probes when it is probed, and has the answer a moment later. Half of what an agent at rest costs is to wake up.
+/// A node sends its own probe when it is probed, and gets the reply shortly after. Wake-ups are half of an idle agent's
+/// cost.
 #[test]
 fn a_node_at_rest_wakes_little_more_than_twice_in_a_period() {
     for (count, clocks_differ_ms) in [(3, 0), (10, 0), (60, 0), (10, 100)] {

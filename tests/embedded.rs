@@ -1,4 +1,5 @@
-//! The agent inside a server: its decision as a Rust value, and the example that founds a real Raft group with it.
+//! Tests the agent embedded as a library: the decision as a Rust value, and the example that bootstraps a real Raft
+//! group.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -22,7 +23,7 @@ use crate::{cluster::addrs, running::Dir};
 mod example;
 
 const PATIENCE: Duration = Duration::from_secs(30);
-/// A content agent asks its provider again after a quarter of a minute at the soonest.
+/// An agent that has joined its peers waits at least 15 s before polling its provider again.
 const CONTENT: Duration = Duration::from_secs(14);
 
 fn on_free_ports(dir: &Dir) -> Draft {
@@ -60,8 +61,8 @@ async fn no_decision_comes_from_an_agent_that_has_stopped() {
     assert_eq!(timeout(PATIENCE, handle.decision()).await.unwrap(), Err(NotDone::Stopped(Stopped)));
 }
 
-/// The other tasks of an agent end when its core is gone. Where one of them ran at once, beside the core, it was taken for the cause
-/// of the end, which then was called a defect.
+/// An agent's other tasks exit when its event loop ends. If one of them finishes first on another thread, the shutdown
+/// must not be reported as a bug in that task.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agents_that_are_stopped_end_in_good_order() {
     let (addrs, seeds) = addrs(16);
@@ -79,7 +80,8 @@ async fn agents_that_are_stopped_end_in_good_order() {
     for (handle, ..) in &agents {
         let is_joined = |snapshot: &Snapshot| snapshot.membership.active().count() == 16;
         timeout(PATIENCE, handle.wait_for(is_joined)).await.unwrap().unwrap();
-        // The provider's task now waits for the agent to be alone, or gone: who is alone asks again sooner than that.
+        // Wait until the provider task is idle, waiting for the agent to become isolated or stop. An isolated agent
+        // polls sooner.
         let is_content = handle.wait_for(|snapshot| {
             let provider = &snapshot.discovery.providers[0];
             provider.answered.zip(provider.next).is_some_and(|(answered, next)| next - answered > CONTENT)
@@ -87,7 +89,8 @@ async fn agents_that_are_stopped_end_in_good_order() {
         timeout(PATIENCE, is_content).await.unwrap().unwrap();
     }
     for (handle, stop, mut tasks, dir) in agents {
-        // Several wait, as clients do: the last that is woken runs where the core ran, the others wherever there is time.
+        // Add several waiters, like API clients. The last one woken runs on the event loop's thread, the others on any
+        // free thread.
         let mut waiting = JoinSet::new();
         for _ in 0..8 {
             let handle = handle.clone();
@@ -102,7 +105,7 @@ async fn agents_that_are_stopped_end_in_good_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn three_servers_found_a_raft_group_lose_the_leader_and_go_on() {
     let mut told = Vec::new();
-    // The example bounds its own time.
+    // The example has its own timeout.
     let ended = example::story(&mut told).await;
     let told = String::from_utf8(told).unwrap();
     println!("{told}");

@@ -1,5 +1,4 @@
-//! Encrypted gossip between real agents: agents that are let in or kept out, packets that are answered or not, and changes
-//! of the keys of a running cluster.
+//! Tests gossip encryption between real agents: which agents can join, which packets get a reply, and key rotation.
 
 use std::{
     fs::{self, Permissions},
@@ -19,7 +18,7 @@ use crate::{
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// A new key.
+/// A generated gossip key and its id.
 struct NewKey {
     text: String,
     id: String,
@@ -60,7 +59,7 @@ fn trio(key: &str) -> ([Agent; 3], Vec<String>, String) {
 
 const ALL: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
 
-/// The ids of each member's keys, by name; the first is the one that encrypts.
+/// Returns each member's key ids, sorted by member name. The first id is the primary key.
 fn keyrings(agent: &Agent) -> Vec<(String, Vec<String>)> {
     let answer = agent.get("/v1/keys").json();
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
@@ -90,7 +89,7 @@ fn the_keys_of_a_running_cluster_change_and_no_member_is_called_failed() {
     let Ended { code, out: table, error } = keys(&["install", &file]);
     assert_eq!((code, error.as_str()), (0, ""), "{table}");
     all_have(&a, &[&first, &second]).unwrap();
-    // A key must not encrypt before all members have it: to use one that is not installed is refused.
+    // Every member must have a key before it is used, so switching to a key that is not installed is refused.
     let Ended { code, out: table, .. } = keys(&["use", "00000000"]);
     assert!(
         code == 1 && table.matches("key 00000000 is not in the keyring: install it first").count() == 3,
@@ -100,7 +99,7 @@ fn the_keys_of_a_running_cluster_change_and_no_member_is_called_failed() {
     assert_eq!(code, 0, "{table}");
     let Ended { code, out: table, .. } = keys(&["remove", &second]);
     assert!(code == 1 && table.contains("is the primary key, used for sending: use another one first"), "{table}");
-    // A member that is away meanwhile is named, and gets its keys when it is back.
+    // A member that is down is reported, and takes part in the rotation again once it is back.
     c.kill();
     let Ended { code, out: table, .. } = keys(&["list"]);
     assert!(code == 1 && table.contains("connection refused: nothing listens there"), "{table}");
@@ -210,7 +209,7 @@ fn without_the_key_nobody_is_answered_a_single_byte() {
         assert!(ended.is_ok() || ended.is_err_and(|error| error.kind() == ErrorKind::ConnectionReset));
         assert!(answer.is_empty(), "{frame:?} was answered {answer:?}");
     }
-    // All frames have been read by now, so that an answer would have been sent.
+    // Wait until all frames have been read, by which time any reply would have been sent.
     within(SOON, || {
         let refused = a.get("/v1/info").json()["counters"]["refused"].as_u64().unwrap() - before;
         if refused >= 2 * frames.len() as u64 { Ok(()) } else { Err(format!("{refused} refused")) }

@@ -1,4 +1,4 @@
-//! Clusters that share a key, in the simulated world: they form, rotate their keys, and hear no node without the key.
+//! Simulates encrypted clusters: they form, rotate their keys, and ignore nodes that lack the key.
 
 use std::time::Duration;
 
@@ -112,8 +112,8 @@ fn a_node_with_another_key_or_none_stays_outside_and_both_sides_see_why() {
     }
 }
 
-/// A member is down while the others change to a new key. It is let in all the same as long as the others hold its key,
-/// and is not given the new one. Once they remove the old key, both sides say why they do not hear each other.
+/// Rotates the key while one member is down. That member can rejoin as long as the others keep the old key, but is not
+/// given the new one. Once they remove the old key, both sides report the mismatch.
 fn away_during_rotation(seed: u64) {
     let (mut world, nodes) = cluster(seed, 8);
     world.crash(7);
@@ -170,7 +170,7 @@ fn replay(seed: u64, restarted: bool) {
     let (mut world, nodes) = cluster(seed, 4);
     world.traffic.tape = Some(Vec::new());
     world.run_for(20 * SECOND);
-    // The tape contains its own goodbye and its end, too.
+    // The recording also includes this node's leave message and shutdown.
     world.leave(3);
     world.run_for(40 * SECOND);
     let tape = world.traffic.tape.take().unwrap();
@@ -197,7 +197,7 @@ fn datagrams_sent_again_change_nothing() {
     }
 }
 
-/// A change of keys over a network that loses a tenth, with a member that is down at first and is asked when it is back.
+/// Rotates the key under 10 % packet loss, with one member that is down at first and is updated once it is back.
 fn change_of_keys(seed: u64) {
     let (mut world, nodes) = cluster(seed, 10);
     world.network.loss = 0.1;

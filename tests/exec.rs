@@ -1,4 +1,4 @@
-//! `exec`: what it waits for, what it tells a server, and what it leaves alone.
+//! Tests `exec`: what it waits for, what it passes to the server, and which files it preserves.
 
 use std::{fs, io::Read as _, os::unix::net::UnixDatagram, process::Stdio, time::Duration};
 
@@ -10,7 +10,7 @@ use crate::{
     running::{Agent, Dir, Ended, program, run},
 };
 
-/// Time for one step, on a busy machine.
+/// Timeout for one step, allowing for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[test]
@@ -84,7 +84,8 @@ fn chronik_stays_on_its_default_data_directory() {
     assert_eq!(exec(&["--attest", "moved"]).out, "data_dir = \"moved\"\n");
 }
 
-/// As after a typing error in the server's command. One that has written and lost it is not told to begin again.
+/// Models a typo in the server's command line. By contrast, a server that wrote data and lost it must not bootstrap
+/// again.
 #[test]
 fn a_server_that_failed_before_it_wrote_anything_is_started_again() {
     let (agents, _) = founded_unasked(&places(3));
@@ -104,7 +105,7 @@ fn a_server_that_failed_before_it_wrote_anything_is_started_again() {
     assert!(lost.code == 3 && lost.error.contains("its data may be lost"), "{lost:?}");
 }
 
-/// ZooKeeper's shape: two files, one of them in the data directory, and the server writes newer members into the other.
+/// Models ZooKeeper: one file is in the data directory, and the server writes membership updates to the other.
 #[test]
 fn exec_fills_several_files_and_leaves_them_alone_once_the_server_has_data() {
     let agent = start_alone(&[]);
@@ -175,7 +176,7 @@ fn exec_says_what_it_cannot_do() {
     assert!(code == 3 && error.contains("timed out after 300ms: cannot reach the agent"), "{error}");
 }
 
-/// Others choose what they are called: in a file it stands quoted, or not at all.
+/// Peers choose their own names, so a name with special characters must be quoted or rejected.
 #[test]
 fn exec_lets_no_name_add_anything_to_a_configuration() {
     let name = "b\", admin: \"yes";
@@ -191,7 +192,8 @@ fn exec_lets_no_name_add_anything_to_a_configuration() {
     assert_eq!(read, json!({"name": name}));
 }
 
-/// The agent is killed, and then stopped in good order, while both wait for a second server. systemd hears why, and gives more time.
+/// The agent is killed and later stopped gracefully, while `exec` and `wait` wait for a second server. `exec` reports
+/// the reason to systemd and extends the start timeout.
 #[test]
 fn exec_and_wait_wait_on_while_their_agent_starts_again() {
     let places = places(2);
@@ -239,7 +241,7 @@ fn exec_and_wait_wait_on_while_their_agent_starts_again() {
     assert!(wait.code == 0 && wait.out.contains("\"decision\":\"bootstrap\""), "{wait:?}");
 }
 
-/// The first process of a container gets no signal that it does not catch: `podman stop` would take ten seconds.
+/// PID 1 in a container ignores signals that it does not handle, so `podman stop` would take ten seconds.
 #[test]
 fn exec_ends_at_once_when_it_is_stopped_as_the_first_process() {
     let mut waits = std::process::Command::new("unshare")

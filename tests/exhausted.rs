@@ -1,5 +1,5 @@
-//! An agent without a free file descriptor: gossip goes on, the log says so once, the processor stays free, and the agent
-//! recovers as soon as there are descriptors again.
+//! Tests an agent that runs out of file descriptors: it keeps gossiping, logs the error once, does not busy-loop, and
+//! recovers as soon as descriptors are available.
 
 use std::{fs, net::TcpStream, time::Duration};
 
@@ -10,7 +10,7 @@ use crate::{
 };
 
 const ALL: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
-/// Limit of descriptors: enough for those that the agent opens itself, too few for its clients.
+/// File descriptor limit: enough for the agent itself, too few for its clients.
 const FEW: usize = 24;
 const WATCHED: Duration = Duration::from_secs(4);
 
@@ -18,10 +18,10 @@ fn open(agent: &Agent) -> usize {
     fs::read_dir(format!("/proc/{}/fd", agent.pid())).unwrap().count()
 }
 
-/// Time on a processor, in hundredths of a second.
+/// Returns the agent's CPU time, in hundredths of a second.
 fn ticks(agent: &Agent) -> u64 {
     let stat = fs::read_to_string(format!("/proc/{}/stat", agent.pid())).unwrap();
-    // The name of the process may hold blanks; behind it, the 12th and 13th fields are user and system time.
+    // The process name may contain spaces. The 12th and 13th fields after it are user and system time.
     let (_, fields) = stat.rsplit_once(") ").unwrap();
     fields.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum()
 }
@@ -64,7 +64,7 @@ fn without_descriptors_it_gossips_on_and_serves_again_afterwards() {
         if answers { Ok(()) } else { Err("no answer".to_owned()) }
     });
     within(Duration::from_secs(5), || all_say([&a, &b, &c], &ALL));
-    // Votes could not be written for want of a descriptor; now they can.
+    // Bootstrap votes could not be saved without a free descriptor; now they can.
     within(Duration::from_secs(60), || {
         let said = c.get("/v1/bootstrap").json();
         if said["decision"] == "bootstrap" { Ok(()) } else { Err(said.to_string()) }

@@ -1,5 +1,5 @@
-//! A hundred thousand datagrams a second at one of three agents: rubbish, torn ones, and real ones again. No member is
-//! called failed, the API answers, and memory does not grow; with keys no datagram is answered either.
+//! Floods one of three agents with 100,000 random, truncated and replayed datagrams per second. No member may be
+//! declared failed, the API must respond, and memory must stay bounded. With encryption, no datagram may get a reply.
 //!
 //! `FLOOD_SECONDS=60 cargo nextest run --no-default-features --test all flood:: --no-capture` for figures.
 
@@ -25,12 +25,12 @@ use crate::{
 
 /// Length of the flood in an ordinary test run.
 const SECONDS: u64 = 4;
-/// Datagrams a second, of all senders together.
+/// Datagrams per second, summed over all senders.
 const A_SECOND: u64 = 100_000;
 const SENDERS: u64 = 2;
-/// Most memory that may be resident; a quiet agent has 10 to 15 MB in a development build.
+/// Maximum resident memory. An idle agent uses 10 to 15 MB in a debug build.
 const RSS_MB: u64 = 96;
-/// Longest time of an answer, while the senders, the agents and other tests share the processors.
+/// Maximum p99 API latency, allowing for the senders, agents and other tests sharing the CPUs.
 const PROMPT: Duration = Duration::from_secs(1);
 
 /// Sends one sender's share of the flood until `stop` is set; returns how many datagrams came back.
@@ -81,7 +81,7 @@ fn flood(flags: &[&str]) -> u64 {
     let mut rng = StdRng::seed_from_u64(seed);
     let ([a, b, c], packets) = tapped_trio(flags);
     let to = gossip_addr(&a);
-    // All made in advance, because making one costs more than sending it; every fourth is a recorded one.
+    // Generate the datagrams in advance, since that costs more than sending them. A quarter are replays.
     let mut many = |_| match rng.random_range(0..4) {
         0 => packets[rng.random_range(0..packets.len())].clone(),
         _ => datagram(&mut rng, &packets),

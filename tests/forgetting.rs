@@ -1,4 +1,4 @@
-//! `forget`: a failed or left member is gone from every view, and comes back by itself alone.
+//! Tests `forget`: a failed or left member is removed from every member list, and reappears only if it is alive again.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::{
     running::{Agent, Ended, run},
 };
 
-/// Three agents with a group key, or without.
+/// Starts three agents with `flags` and waits until they list each other as alive.
 fn three(flags: &[&str]) -> [Agent; 3] {
     let (addrs, seeds) = addrs(3);
     let flags = [&["--join", &seeds, "--profile", "local"], flags].concat();
@@ -46,7 +46,7 @@ fn a_failed_member_is_forgotten_everywhere_within_a_second_and_comes_back_when_i
     within(Duration::from_secs(10), || all_say([&a, &b], &[("a", "alive"), ("b", "alive")]));
     let took = began.elapsed();
     assert!(took < Duration::from_secs(1), "{took:?}");
-    // It is on disk, and no comparison brings it back.
+    // The removal survives a restart, and anti-entropy does not undo it.
     a.kill();
     a.restart();
     within(Duration::from_secs(30), || all_say([&a, &b], &[("a", "alive"), ("b", "alive")]));
@@ -56,7 +56,7 @@ fn a_failed_member_is_forgotten_everywhere_within_a_second_and_comes_back_when_i
     });
 }
 
-/// The process was stopped, not killed: it is told that it was taken for gone, and renews itself.
+/// The process is paused, not killed. On resuming, it learns that it was declared failed and renews its identity.
 #[test]
 fn a_member_that_was_only_out_of_reach_is_back_as_soon_as_it_speaks() {
     let [a, b, c] = three(&[]);

@@ -1,4 +1,4 @@
-//! The founding machine as its shell drives it: many of them, over a network that loses, repeats and reorders.
+//! Simulates many bootstrap state machines over a network that drops, duplicates and reorders messages.
 
 mod scenario;
 mod world;

@@ -1,4 +1,4 @@
-//! The founding as servers and operators see it: real agents on loopback, asked over HTTP and by the command line.
+//! Tests bootstrap as servers and operators see it, using real agents on loopback, the HTTP API and the command line.
 
 use std::{fs, process::Stdio, rc::Rc, sync::Barrier, thread, time::Duration};
 
@@ -10,10 +10,10 @@ use crate::{
     running::{Agent, Dir, Ended, program, run},
 };
 
-/// Time for one step: far more than any takes, even if the machine is shared.
+/// Timeout for one step, generous even on a shared machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The path of the decision, without the server's own question.
+/// Path that reads the bootstrap decision without counting as the local server's request for it.
 pub(crate) const LOOK: &str = "/v1/bootstrap?look=true";
 
 /// The directory, the addresses and the name that an agent keeps over restarts.
@@ -36,7 +36,7 @@ impl Place {
     }
 }
 
-/// `count` places, each on a loopback address of its own, where no other process takes a port.
+/// Returns `count` agent locations, each on its own loopback address so that its ports are free.
 pub(crate) fn places(count: usize) -> Vec<Place> {
     let place = |number: usize| {
         let addr = loopback();
@@ -54,7 +54,7 @@ pub(crate) fn seeds(places: &[Place]) -> String {
     places.iter().map(|place| place.gossip.as_str()).collect::<Vec<_>>().join(",")
 }
 
-/// Asks `path` by long polls until an answer satisfies `met`, and returns it.
+/// Long-polls `path` until a response satisfies `met`, and returns that response.
 #[track_caller]
 pub(crate) fn wait_until(agent: &Agent, path: &str, met: impl Fn(&Value) -> bool) -> Value {
     let began = now();
@@ -72,12 +72,12 @@ pub(crate) fn wait_for_decision(agent: &Agent, decision: &str) -> Value {
     wait_until(agent, "/v1/bootstrap", |answer| answer["decision"] == decision)
 }
 
-/// The code of the first reason.
+/// Returns the code of the first reason in a decision.
 fn code(answer: &Value) -> &str {
     answer["reasons"][0]["code"].as_str().unwrap()
 }
 
-/// Three agents that have agreed on a founding, and the answer of the first.
+/// Starts agents and waits until they agree on an initial configuration. Returns them and the first agent's decision.
 fn founded(places: &[Place]) -> (Vec<Agent>, Value) {
     let seeds = seeds(places);
     let agents: Vec<Agent> = places.iter().map(|place| place.start_server(&seeds)).collect();
@@ -91,12 +91,13 @@ fn founded(places: &[Place]) -> (Vec<Agent>, Value) {
     (agents, answers[0].clone())
 }
 
-/// Three agents that have agreed on a founding of which no server was told, and the answer of the first.
+/// Starts agents and waits until they agree on an initial configuration, without requesting the decision as a server
+/// would. Returns them and the first agent's decision.
 pub(crate) fn founded_unasked(places: &[Place]) -> (Vec<Agent>, Value) {
     founded_with(places, &[])
 }
 
-/// Likewise, with a group key: an operator's word on one of them counts for all.
+/// Does the same as `founded_unasked` with a gossip key, so that an operator directive on one agent applies to all.
 pub(crate) fn founded_with_a_key(places: &[Place]) -> (Vec<Agent>, Value) {
     founded_with(places, &["--encrypt-key-file", &places[0].dir.group_key()])
 }
@@ -110,7 +111,8 @@ fn founded_with(places: &[Place], flags: &[&str]) -> (Vec<Agent>, Value) {
     (agents, answers[0].clone())
 }
 
-/// Three agents to which the group was reported, and the answer of the first before that.
+/// Bootstraps a cluster and reports it as established. Returns the agents and the first agent's decision before the
+/// report.
 pub(crate) fn established(places: &[Place]) -> (Vec<Agent>, Value) {
     let (agents, answer) = founded(places);
     assert_eq!(run(["bootstrap", "complete", &agents[0].at()]).code, 0);
@@ -120,8 +122,8 @@ pub(crate) fn established(places: &[Place]) -> (Vec<Agent>, Value) {
     (agents, answer)
 }
 
-/// Three pollers whose first start failed, each with a new id, as after a wiped directory: they wait, see each other blank, and
-/// are told again.
+/// Three polling servers return with new ids after a failed first start, as after a wiped data directory. They wait
+/// until all are confirmed to have no data, and then get `bootstrap` again.
 #[test]
 fn pollers_whose_first_start_failed_are_told_again_once_they_have_seen_each_other_blank() {
     let places = places(3);
@@ -146,7 +148,7 @@ fn pollers_whose_first_start_failed_are_told_again_once_they_have_seen_each_othe
     }
 }
 
-/// An answer that was outdated when it was given had the index of the newer one, so that the next question waited in vain.
+/// A stale response must not carry the index of a newer one, or the next long poll would miss the change.
 #[test]
 fn servers_that_wait_for_a_change_are_told_at_once() {
     let (addrs, seeds) = cluster::addrs(3);
@@ -162,7 +164,7 @@ fn servers_that_wait_for_a_change_are_told_at_once() {
             index = answer["index"].as_u64().unwrap();
         }
         let took = began.elapsed();
-        // The others need it until they have decided.
+        // Keep this agent running until the others have decided.
         all.wait();
         took
     };
@@ -182,7 +184,7 @@ fn three_servers_start_in_any_order() {
         let began = now();
         let answers: Vec<Value> = agents.iter().map(|agent| wait_for_decision(agent, "bootstrap")).collect();
         let took = began.elapsed();
-        // On a machine with time for three agents it takes two seconds; the tests share theirs.
+        // This takes two seconds on an idle machine, but tests share the CPUs.
         assert!(took < Duration::from_secs(6), "{took:?}");
         let ids: Vec<&str> = answers[0]["founders"]
             .as_array()
@@ -200,7 +202,7 @@ fn three_servers_start_in_any_order() {
             assert_eq!(answer["cluster_id"], answers[0]["cluster_id"]);
             assert_eq!((&answer["established"], code(answer)), (&json!(false), "server_unknown"));
         }
-        // The next round founds another cluster.
+        // Wipe the agents so that the next round bootstraps a new cluster.
         for agent in &mut agents {
             assert_eq!(agent.post("/v1/leave", "").status(), 200);
             assert_eq!(agent.wait_for_end(), 0);
@@ -253,7 +255,8 @@ fn a_founder_that_is_another_server_now_is_told_to_wait() {
     assert_eq!(server, json!({"server_id": "first", "has_state": false, "cluster_id": null, "up": null}));
 }
 
-/// A server that sends heartbeats is the one beside its agent: another one waits, and takes none of its notes.
+/// A server that sends heartbeats owns its agent. A second server must wait, and does not take over the first one's
+/// start history.
 #[test]
 fn a_second_server_beside_one_that_runs_is_told_to_wait() {
     let places = places(3);
@@ -268,8 +271,8 @@ fn a_second_server_beside_one_that_runs_is_told_to_wait() {
     assert_eq!(agents[0].get("/v1/bootstrap?server_id=first").json()["decision"], "bootstrap");
 }
 
-/// Three servers whose first start failed, and was cleared away, come up together: each is blank again, all are seen to be, and they try
-/// again. With one of them away nobody does.
+/// The first start fails on all three servers, and their data is removed. They retry only once all three are confirmed
+/// to have no data; while one is missing, none does.
 #[test]
 fn a_first_start_that_failed_on_all_is_tried_again_once_all_are_seen_to_be_blank() {
     let places = places(3);
@@ -316,7 +319,7 @@ fn a_fourth_server_joins() {
     let fourth = places[3].start_server(&places[1].gossip);
     let began = now();
     let joins = wait_for_decision(&fourth, "join");
-    // On a machine that has time it takes one second; the tests share theirs.
+    // This takes one second on an idle machine, but tests share the CPUs.
     assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
     assert_eq!(joins["voters"].as_array().unwrap().len(), 3);
     assert_eq!(joins["cluster_id"], answer["cluster_id"]);
@@ -385,7 +388,7 @@ fn an_operator_overrides_and_resets() {
     let Ended { code, out, error } =
         run(["bootstrap", "reset", &agents[0].at(), "--i-will-lose-data", "--yes"]);
     assert!(code == 0 && out.starts_with("the agent starts over as node "), "{out}{error}");
-    // The agent that starts over listens at the same address as before, where the old one may still finish its answers.
+    // The reset agent listens on the same address, where the old instance may still be finishing responses.
     let began = now();
     let is_new = || {
         let Ended { code, out: myself, .. } = run(["self", &agents[0].at(), "--format", "json"]);
@@ -397,7 +400,8 @@ fn an_operator_overrides_and_resets() {
     assert_eq!(wait_for_decision(&agents[0], "join")["cluster_id"], cluster);
 }
 
-/// Two of three servers are lost for good, and the group was repaired by hand to one voter, whose index is lower than theirs was.
+/// Two of three servers are permanently lost. The cluster is manually repaired to one voter, with a lower configuration
+/// index than the lost servers reported.
 #[test]
 fn an_operator_says_who_votes_after_a_repair_and_the_dead_do_not_outvote_the_living() {
     let places = places(3);
@@ -423,7 +427,8 @@ fn an_operator_says_who_votes_after_a_repair_and_the_dead_do_not_outvote_the_liv
     assert_eq!(quorum["voters"], 1);
 }
 
-/// One founder's server has begun: it refuses, and the command says so; the others wait until it is taken back.
+/// A founder whose server has been started refuses the override, and the command reports that. The others wait until
+/// the override is cancelled.
 #[test]
 fn an_override_that_a_founder_refuses_changes_nothing_and_is_taken_back() {
     let places = places(3);
@@ -452,8 +457,8 @@ fn an_override_that_a_founder_refuses_changes_nothing_and_is_taken_back() {
     }
 }
 
-/// A server that was told to found its cluster goes on, and sees the other one; whoever is of neither has to wait until an
-/// operator says which is meant.
+/// In a split brain, a server that was told to bootstrap continues and sees the conflict. A server in neither cluster
+/// waits until an operator chooses one.
 #[test]
 fn two_foundings_that_meet_stop_nobody_but_those_who_are_of_neither() {
     let places = places(7);
@@ -557,14 +562,14 @@ fn every_refusal_names_field_value_and_remedy() {
     assert_eq!(unknown.problem(), (409, expected));
 }
 
-/// Starts a server that founds a cluster of its own.
+/// Starts an agent and waits until it has bootstrapped a single-node cluster.
 pub(crate) fn start_alone(flags: &[&str]) -> Agent {
     let agent = Agent::start(&[&["--bootstrap-expect", "1"], flags].concat());
     wait_until(&agent, LOOK, |answer| answer["decision"] == "bootstrap");
     agent
 }
 
-/// The file is all that is needed: no agent is asked. One changed letter, and it proves nothing.
+/// Verification needs only the file, not an agent. A modified certificate fails it.
 #[test]
 fn a_certificate_is_verified_without_an_agent_and_proves_nothing_once_it_is_changed() {
     let places = places(3);
@@ -618,7 +623,7 @@ fn a_certificate_is_verified_without_an_agent_and_proves_nothing_once_it_is_chan
     }
 }
 
-/// By the command it is the user who types it, by HTTP whoever the header `From` names.
+/// A directive's author is the user who ran the command, or the `From` header of the HTTP request.
 #[test]
 fn an_operators_word_has_a_name_and_a_time_on_it() {
     let agent = Agent::start(&["--bootstrap-expect", "1"]);

@@ -1,8 +1,9 @@
-//! Random campaigns against whole agents: gossip and founding, disks that fail, servers that attest or do not. Under the
-//! assumption of at most 2N − 1 servers with intact records, no agent is ever told of a second cluster, nothing that was
-//! told or written is taken back, and thirty quiet seconds bring a decision to every agent.
+//! Runs randomised fault simulations of whole agents: gossip, bootstrap, failing disks, and servers that may or may not
+//! report their state. Assuming at most 2N − 1 servers with intact persistent state, no agent ever sees a second
+//! cluster, no decision or write is undone, and every agent decides within 30 s of the last fault.
 //!
-//! A failing seed is printed with everything that was done. More seeds, or one again (ten thousand take 7 minutes on one core):
+//! A failing seed is printed with its full history. To run more seeds or repeat one (ten thousand take 7 minutes on one
+//! core):
 //!
 //! ```text
 //! FOUNDING_SEEDS=0..10000 cargo test --no-default-features --test all -- founding_sim::campaigns
@@ -20,21 +21,21 @@ use crate::{
     },
 };
 
-/// Campaigns of a whole test run.
+/// Number of seeds in a full test run.
 const SEEDS: u64 = 300;
 
-/// The seeds to run.
+/// Returns the seeds to run.
 fn seeds() -> Range<u64> {
     environment::range("FOUNDING_SEEDS", 0..share::of(SEEDS))
 }
 
-/// One run: servers that start, suffer faults, and are left in peace at last.
+/// One simulation run: servers start, suffer faults, and finally run without faults.
 struct Campaign {
     world: World,
     rng: StdRng,
     expect: u16,
     nodes: Vec<Node>,
-    /// Identities that may still be added without breaking the assumption.
+    /// Number of node ids that can still be added without exceeding 2N − 1 servers.
     spare: usize,
     log: String,
 }
@@ -73,7 +74,7 @@ impl Campaign {
         world.disk = disk;
         let log =
             format!("expect {expect}, {count} servers, {dead} dead seeds, {:.2} lost\n", world.network.loss);
-        // A wiped server that keeps its id is no further identity.
+        // A wiped server that keeps its id does not count as another node.
         let spare = if world.disk.keeps_id { usize::MAX } else { most - count - dead };
         Self { world, rng, expect, nodes, spare, log }
     }
@@ -93,7 +94,7 @@ impl Campaign {
         }
     }
 
-    /// Makes one random thing happen.
+    /// Applies one random fault or recovery action.
     fn act(&mut self) {
         let node = self.pick();
         let other = self.pick();
@@ -210,7 +211,7 @@ impl Campaign {
         self.note("peace");
         self.run(Duration::from_secs(30))?;
         let waiting = |node: &Node| {
-            // A server that lost its data is told so, and waits for an operator. So does one whose cluster has no majority.
+            // A server may keep waiting for an operator if it lost its data or its cluster has no majority.
             self.world.word(*node) == "wait"
                 && self.world.codes(*node) != ["server_state_lost"]
                 && !self.world.lacks_majority(*node)
@@ -226,7 +227,7 @@ impl Campaign {
     }
 }
 
-/// Runs one seed. The error is what went wrong, after everything that was done.
+/// Runs one seed. On failure, returns the run's history followed by the violation.
 fn campaign(seed: u64, disk: Disk) -> Result<(), String> {
     let mut campaign = Campaign::new(seed, disk);
     let ran = campaign.run_chaos().and_then(|()| campaign.run_peace());
@@ -239,7 +240,7 @@ fn campaigns_found_once_forget_nothing_and_end_decided() {
     assert!(failed.is_empty(), "{} seeds fail; the first:\n{}", failed.len(), failed[0]);
 }
 
-/// Number of the first `seeds` seeds that fail on such disks.
+/// Returns how many of the first `seeds` seeds fail with the given disk model.
 fn count_failing(seeds: u64, disk: impl Fn() -> Disk) -> usize {
     (0..seeds).filter(|seed| campaign(*seed, disk()).is_err()).count()
 }

@@ -1,5 +1,5 @@
-//! Rapid's campaign (Suresh et al., ATC 2018): a few members lose all that is sent to them, for 20 s of every 40, or
-//! most of what they send. The healthy ones should say so of those few alone, and not again and again.
+//! Simulates Rapid's experiment (Suresh et al., ATC 2018): a few members lose all incoming packets for 20 s of every
+//! 40, or most outgoing packets. Healthy members should declare only those members failed, and without flapping.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,11 +13,11 @@ use crate::{
     sim::{Node, World},
 };
 
-/// Verdicts of the healthy members about the others.
+/// Failure declarations made by the healthy members.
 #[derive(Debug)]
 struct Verdicts {
     failed: BTreeSet<Node>,
-    /// Most verdicts of one healthy member about one faulty member, beyond the first.
+    /// Highest number of repeated declarations by one healthy member about one faulty member.
     flips: usize,
 }
 
@@ -38,7 +38,7 @@ fn verdicts(world: &World, faulty: &[Node], from: usize) -> Verdicts {
     Verdicts { flips, failed: times.keys().map(|(subject, _)| *subject).collect() }
 }
 
-/// `faulty` of `count` members do not hear anything for 20 s of every 40.
+/// Runs a cluster of `count` in which `faulty` members receive nothing for 20 s of every 40.
 fn run_deaf(seed: u64, count: usize, faulty: usize, rounds: u32) -> Run {
     let (mut world, nodes) = cluster(seed, count);
     world.run_for(10 * SECOND);
@@ -56,7 +56,7 @@ fn run_deaf(seed: u64, count: usize, faulty: usize, rounds: u32) -> Run {
     Run { verdicts: verdicts(&world, faulty, from), faulty: faulty.to_vec() }
 }
 
-/// `faulty` of `count` members lose four fifths of what they send.
+/// Runs a cluster of `count` in which `faulty` members lose 80 % of their outgoing packets.
 fn run_mute(seed: u64, count: usize, faulty: usize, seconds: u32) -> Run {
     let (mut world, nodes) = cluster(seed, count);
     world.run_for(90 * SECOND);
@@ -76,7 +76,7 @@ fn assert_the_faulty_alone(what: &str, seed: u64, run: &Run, flips: usize) {
 
 #[test]
 fn members_that_hear_nothing_are_the_only_ones_called_failed() {
-    // A deaf member may be called failed twice: at the first time, and once more while the usual patience is too short.
+    // A member that receives nothing may be declared failed twice before its suspicion timeout is long enough.
     for &(seed, count, rounds) in share::first(&[(0, 32, 5), (1, 32, 5), (2, 100, 3)]) {
         let run = run_deaf(seed, count, 1, rounds);
         assert!(!run.verdicts.failed.is_empty(), "seed {seed}: no member noticed");
@@ -91,12 +91,12 @@ fn members_that_can_hardly_speak_are_the_only_ones_called_failed() {
     }
 }
 
-/// The marks on a member that loses four fifths of what it sends, for 120 s.
+/// Timing of the degraded flag for a member that loses 80 % of its outgoing packets for 120 s.
 #[derive(Debug)]
 struct Marks {
     /// Seconds until all have marked it degraded.
     after_s: f64,
-    /// Seconds after that in which at least one member takes it for healthy.
+    /// Seconds, after all have marked it degraded, in which at least one member considers it healthy.
     lapses_s: f64,
 }
 
@@ -132,7 +132,7 @@ fn run_marks(count: usize, seed: u64) -> Marks {
     Marks { after_s: after.as_secs_f64(), lapses_s: lapses.into() }
 }
 
-/// Most of their refutations arrive, so that they are not called failed; but readers are shown that they come and go.
+/// Most refutations from a lossy member arrive, so it is not declared failed, but clients see it as degraded.
 #[test]
 fn members_that_can_hardly_speak_are_marked_degraded_and_stay_so() {
     for &(seed, count, within) in
@@ -147,7 +147,7 @@ fn members_that_can_hardly_speak_are_marked_degraded_and_stay_so() {
     }
 }
 
-/// One seed may be lucky; a change for the worse moves the means.
+/// Checks means over several seeds, because a single lucky seed could hide a regression.
 #[test]
 fn members_that_can_hardly_speak_are_marked_as_soon_and_as_steadily_in_the_mean() {
     for (count, seeds, most_after, most_lapses) in

@@ -1,6 +1,6 @@
-//! The campaign of Lifeguard (Dadgar, Phillips and Currey, DSN 2018): some of 128 members stand still, once or again and
-//! again, and the healthy members that are called failed for it are counted. Beside the shipped core runs the engine
-//! alone, which is SWIM with suspicions, with the same constants and with memberlist's.
+//! Simulates Lifeguard's experiment (Dadgar, Phillips and Currey, DSN 2018): some of 128 members stall, once or
+//! repeatedly, and false failures of healthy members are counted. The agent is compared with its bare engine (SWIM with
+//! suspicion), using both the agent's constants and memberlist's.
 
 use std::{collections::BTreeSet, num::NonZeroU8, time::Duration};
 
@@ -14,21 +14,21 @@ use crate::{
     sim::{Node, World, bare::like_memberlist},
 };
 
-/// The software on the hosts.
+/// The failure detector under test.
 #[derive(Debug, Clone, Copy)]
 enum Column {
-    /// The shipped core.
+    /// The agent's full failure detector.
     Shipped,
-    /// The engine alone with the core's constants.
+    /// The bare SWIM engine with the agent's constants.
     Swim,
-    /// The engine alone with memberlist's constants.
+    /// The bare SWIM engine with memberlist's constants.
     Memberlist,
 }
 
 impl Column {
     const ALL: [Self; 3] = [Self::Shipped, Self::Swim, Self::Memberlist];
 
-    /// Its name in the results.
+    /// Returns the name used in the results.
     fn name(self) -> &'static str {
         match self {
             Self::Shipped => "chronik",
@@ -37,32 +37,32 @@ impl Column {
         }
     }
 
-    /// All of them, or the one that `SIM_AGENT` names.
+    /// Returns all detectors, or only the one that `SIM_AGENT` names.
     fn measured() -> impl Iterator<Item = Self> {
         let only = environment::text("SIM_AGENT");
         Self::ALL.into_iter().filter(move |column| only.as_ref().is_none_or(|only| only == column.name()))
     }
 }
 
-/// The anomaly: members that stand still.
+/// The injected fault: members that stall.
 #[derive(Debug, Clone, Copy)]
 struct Anomaly {
     /// Number of anomalous members.
     members: usize,
-    /// Time for which they stand still.
+    /// Duration of each stall.
     still: Duration,
-    /// Time for which they run in between; `None` if they stand still once only.
+    /// Time between stalls; `None` for a single stall.
     between: Option<Duration>,
 }
 
-/// The verdicts and the cost of one run.
+/// The failure declarations and network traffic of one run.
 #[derive(Debug, Default, Clone, Copy)]
 struct Outcome {
-    /// Times that any member called a healthy one failed; the paper's FP.
+    /// Times that any member declared a healthy one failed; the paper's FP.
     false_failed: usize,
-    /// Times that a healthy member called a healthy one failed; the paper's FP-.
+    /// Times that a healthy member declared a healthy one failed; the paper's FP-.
     false_failed_by_healthy: usize,
-    /// Times that any member called an anomalous one failed, which had not crashed either.
+    /// Times that any member declared a stalled (but not crashed) member failed.
     anomalous_failed: usize,
     /// Seconds from a crash until the first healthy member knows.
     first_s: Option<f64>,
@@ -72,13 +72,13 @@ struct Outcome {
     bytes: u64,
 }
 
-/// The engine's constants as the core sets them: probes, suspicion, gossip, and repetitions of a rumour.
+/// Returns an engine configuration with the agent's probe, suspicion, gossip and retransmission constants.
 fn same_constants(size: u32) -> Config {
     let timing = Timing::LAN;
     let mut config = like_memberlist(size);
     config.probe_period = timing.probe_period;
     config.probe_rtt = timing.probe_rtt;
-    // Its accused hears of a suspicion by rumours alone, which take longer in a larger cluster.
+    // In plain SWIM a suspect learns of the suspicion only by rumour, which takes longer in a larger cluster.
     config.suspect_to_down_after = timing.suspicion.mul_f64(f64::from(size).log10().max(1.0));
     config.max_transmissions = NonZeroU8::new(15).unwrap();
     if let Some(gossip) = &mut config.periodic_gossip {
@@ -104,7 +104,7 @@ fn together(column: Column, seed: u64, count: usize) -> (World, Vec<Node>) {
     (world, nodes)
 }
 
-/// Makes the first members stand still while the last one crashes.
+/// Stalls the first members and crashes the last one, and returns the outcome.
 fn run(column: Column, seed: u64, count: usize, anomaly: Anomaly, lasts: Duration) -> Outcome {
     let (mut world, nodes) = together(column, seed, count);
     let anomalous: BTreeSet<_> = nodes[..anomaly.members].iter().copied().collect();

@@ -1,6 +1,6 @@
-//! The cost of a shorter or longer suspicion: the time until a crash and a silent host are known, against the pauses that
-//! are never taken for failures and the false failures under loss of packets. The suspicion and the probe period of each
-//! point are the LAN profile's, times a factor.
+//! Measures the trade-off in the suspicion timeout: detection time for crashed and unreachable hosts, against tolerated
+//! pauses and false failures under packet loss. Each data point scales the LAN profile's suspicion timeout or probe
+//! period.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ struct Known {
     worst_s: f64,
 }
 
-/// Measures ten clusters of which one member is ended by `end`.
+/// Measures the detection time in ten clusters, in each of which `end` takes one member down.
 fn measure_known(timing: Timing, end: impl Fn(&mut World, &[Node], Node)) -> Known {
     let mut took: Vec<_> = (0..10)
         .map(|seed| {
@@ -56,7 +56,7 @@ fn pause(world: &mut World, _: &[Node], lasts: Duration) {
     world.resume(3);
 }
 
-/// The longest absence, in steps of 100 ms, that is not taken for a failure in ten tries.
+/// Returns the longest absence, in steps of 100 ms, that causes no failure declaration in ten runs.
 fn longest_survived(timing: Timing, absence: fn(&mut World, &[Node], Duration)) -> Duration {
     let mut longest = Duration::ZERO;
     for step in 1..=100 {
@@ -75,7 +75,7 @@ fn longest_survived(timing: Timing, absence: fn(&mut World, &[Node], Duration)) 
     longest
 }
 
-/// Number of false failures in half an hour of simulated time with this share of packets lost.
+/// Returns the number of false failures in 30 simulated minutes at this packet loss rate.
 fn false_failures(timing: Timing, loss: f64) -> usize {
     let one = |seed| {
         let (mut world, _) = settled(timing, seed);

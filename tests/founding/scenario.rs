@@ -1,4 +1,4 @@
-//! Scenarios of many founding machines, each under many seeds. A failure names its seed.
+//! Runs bootstrap scenarios on simulated state machines, each with many seeds. A failure prints its seed.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// Asserts exactly one founding, known to every server that runs.
+/// Asserts that exactly one cluster was bootstrapped and that no running server is still waiting.
 fn assert_founded(world: &FoundingWorld) {
     let reasons: Vec<_> = (0..world.servers.len()).map(|server| world.reasons(server)).collect();
     assert_eq!(world.told.len(), 1, "foundings: {:?}, waiting: {reasons:?}", world.told);

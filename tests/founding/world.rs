@@ -1,4 +1,4 @@
-//! A simulated cluster of founding machines: one clock, one seed, and everything that can go wrong between them.
+//! Simulates a cluster of bootstrap state machines with one clock, one random seed, and network and crash faults.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,25 +18,25 @@ use zeroize::Zeroizing;
 
 use crate::awaiting;
 
-/// Interval at which a server's machine is shown the view of gossip.
+/// Interval at which each state machine receives the gossip view.
 const GOSSIP: Duration = Duration::from_millis(200);
-/// Silence after which gossip takes a node for failed.
+/// Time without contact after which gossip considers a node failed.
 const DETECTION: Duration = Duration::from_secs(2);
 
-/// One server: its machine while it runs, and its disk.
+/// A simulated server: its state machine, if running, and its disk.
 pub(crate) struct Server {
     pub(crate) machine: Option<Bootstrap>,
     disk: FoundingRecord,
     expect: u16,
-    /// Other servers as they were last heard.
+    /// The last observed state of each peer.
     seen: BTreeMap<NodeId, Heard>,
-    /// Side of a partition: only servers of the same side hear each other.
+    /// Side of a network partition. Only servers on the same side can communicate.
     pub(crate) side: u8,
-    /// Set if no other server hears it, though it hears them.
+    /// Whether all outgoing messages are dropped. Incoming messages still arrive.
     pub(crate) mute: bool,
 }
 
-/// Another server as it was last heard from.
+/// A peer's last observed state, and when it was observed.
 struct Heard {
     sighting: Sighting,
     at: Instant,
@@ -48,19 +48,19 @@ enum Event {
     Gossip,
 }
 
-/// All servers, the network between them, and the foundings that they were ever told of.
+/// All simulated servers, their network, and every cluster that has appeared in a decision.
 pub(crate) struct FoundingWorld {
     pub(crate) now: Instant,
     pub(crate) rng: StdRng,
     pub(crate) servers: Vec<Server>,
-    /// Events and their servers, in the order of time; the number breaks ties.
+    /// Pending events and their servers, ordered by time and then by sequence number.
     queue: BTreeMap<(Instant, u64), (usize, Event)>,
     events: u64,
-    /// Messages out of a hundred that are lost.
+    /// Percentage of messages that are lost.
     pub(crate) loss: u32,
-    /// Writes out of a thousand that end in a crash before them, and as many again right after.
+    /// Probability per thousand of a crash just before a disk write, and again just after it.
     pub(crate) crashes: u32,
-    /// Every cluster that a server was told of, with its founders.
+    /// Every cluster that has appeared in a decision, with its founders.
     pub(crate) told: BTreeMap<ClusterId, Vec<Founder>>,
 }
 
@@ -78,12 +78,12 @@ impl FoundingWorld {
         }
     }
 
-    /// The key of a new node.
+    /// Generates a new node key.
     fn fresh_key(&mut self) -> NodeKey {
         NodeKey::new(&Zeroizing::new(self.rng.random()))
     }
 
-    /// Adds a blank server for each expect, and starts it.
+    /// Starts one new server with no data for each `--bootstrap-expect` value in `expects`.
     pub(crate) fn add_all(&mut self, expects: &[u16]) {
         expects.iter().for_each(|expect| self.add(*expect));
     }
@@ -139,7 +139,7 @@ impl FoundingWorld {
         self.servers[server].machine = None;
     }
 
-    /// Kills a server, wipes its disk and starts it again: it is another server then.
+    /// Kills a server, wipes its disk and restarts it with a new id.
     pub(crate) fn wipe(&mut self, server: usize) {
         self.kill(server);
         self.servers[server].disk = FoundingRecord::blank(self.fresh_key());
@@ -147,7 +147,7 @@ impl FoundingWorld {
         self.start(server);
     }
 
-    /// Changes what a server expects, with a restart.
+    /// Restarts a server with a new `--bootstrap-expect` value.
     pub(crate) fn change_expect(&mut self, server: usize, expect: u16) {
         self.servers[server].expect = expect;
         self.start(server);
@@ -196,7 +196,7 @@ impl FoundingWorld {
         from.side == to.side && !from.mute
     }
 
-    /// The view that gossip would have by now: servers that are connected have just been heard.
+    /// Returns the server's current gossip view, in which all connected peers have just been heard from.
     fn view(&mut self, server: usize) -> Sightings {
         for other in 0..self.servers.len() {
             let founder = self.founder(other);
@@ -240,7 +240,8 @@ impl FoundingWorld {
         }
     }
 
-    /// Ends a turn as the shell does: disk, then network, then clock. It may crash in between.
+    /// Processes pending output in the agent's order: disk writes, messages, then timers. May simulate a crash around
+    /// each write.
     fn drain(&mut self, server: usize) {
         let now = self.now;
         while let Some(unsaved) = self.machine(server).poll_save() {
@@ -280,7 +281,7 @@ impl FoundingWorld {
         self.check_decision(server);
     }
 
-    /// Checks that no two servers, and no two moments, have different founders for one cluster.
+    /// Asserts that a cluster's founders are the same on all servers and at all times.
     fn check_decision(&mut self, server: usize) {
         let group = match self.machine(server).decision() {
             Decision::Wait { .. } => return,
@@ -300,7 +301,7 @@ impl FoundingWorld {
         assert_eq!(*founders, group.founders, "one cluster id, two lists of founders");
     }
 
-    /// The decisions of the servers that run, by name.
+    /// Returns the distinct decision names of the running servers.
     pub(crate) fn decisions(&self) -> BTreeSet<&'static str> {
         let running = self.servers.iter().filter_map(|server| server.machine.as_ref());
         running
@@ -314,7 +315,7 @@ impl FoundingWorld {
             .collect()
     }
 
-    /// The codes of the reasons to wait of one server.
+    /// Returns the reason codes for which `server` is waiting.
     pub(crate) fn reasons(&self, server: usize) -> Vec<&'static str> {
         match self.servers[server].machine.as_ref().map(Bootstrap::decision) {
             Some(Decision::Wait { reasons }) => reasons.iter().map(|reason| reason.code()).collect(),
