@@ -105,8 +105,8 @@ fn a_damaged_identity_is_reported_left_alone_and_votes_nothing() {
         assert_eq!(agent.get("/livez").status(), 200, "it gossips on");
         let log = agent.log();
         for said in [
-            &format!("{} does not read (", file.display()),
-            "this agent votes nothing",
+            &format!("{} is unreadable (", file.display()),
+            "this agent cannot vote in bootstrap",
             "to start as a new node",
         ] {
             assert!(log.contains(said), "{said:?} is not in\n{log}");
@@ -124,7 +124,7 @@ fn a_damaged_list_of_peers_is_no_obstacle() {
     agent.kill();
     fs::write(agent.dir.0.join("state/peers.json"), "garbage").unwrap();
     agent.restart();
-    assert!(agent.log().contains("the members of the last run are unknown"), "{}", agent.log());
+    assert!(agent.log().contains("cannot read the member addresses cached by the last run"), "{}", agent.log());
 }
 
 #[test]

@@ -118,8 +118,8 @@ fn check_opens_every_file() {
         ("--server redis --server-secret-file public", "mode 0644"),
         ("--server etcd --server-secret-file password", "USER:PASSWORD"),
         ("--server hooks=~/", "members is not executable"),
-        (&format!("--cluster {}", "a".repeat(50_000)), "is no cluster name"),
-        (&format!("--retry-join {}", "a".repeat(50_000)), "is no host name"),
+        (&format!("--cluster {}", "a".repeat(50_000)), "is not a valid cluster name"),
+        (&format!("--retry-join {}", "a".repeat(50_000)), "is not a valid host name"),
         (&format!("--tag a={}", "a".repeat(50_000)), "shorten the tags"),
     ] {
         assert_rejected(&mut check(&dir, words), cause);

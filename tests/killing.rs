@@ -134,7 +134,8 @@ fn run_round(addrs: &[String], seeds: &str, rng: &mut StdRng) -> u32 {
     });
     for victim in &victims {
         let log = victim.agent.log();
-        assert!(!log.contains("panicked") && !log.contains("defect of the agent"), "{log}");
+        let symptoms = ["panicked", "bug in the agent", "report this bug"];
+        assert!(!symptoms.iter().any(|symptom| log.contains(symptom)), "{log}");
     }
     kills
 }

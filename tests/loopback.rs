@@ -87,7 +87,7 @@ fn a_second_signal_aborts_the_goodbye() {
     let [_a, mut b, _c] = trio(&[]);
     b.signal("TERM");
     // The first signal must have been caught, or the second would count as the first.
-    within(SECOND, || b.log().contains("saying goodbye").then_some(()).ok_or_else(|| b.log()));
+    within(SECOND, || b.log().contains("leaving the cluster").then_some(()).ok_or_else(|| b.log()));
     let begin = now();
     // Those of the first moment are the same stop.
     within(SECOND, || {
@@ -96,7 +96,7 @@ fn a_second_signal_aborts_the_goodbye() {
     });
     assert_eq!(b.wait_for_end(), 1);
     assert!(begin.elapsed() < SECOND);
-    assert!(b.log().contains("stopped by a second signal before the goodbye was said"), "{}", b.log());
+    assert!(b.log().contains("stopped by a second signal before the leave was announced"), "{}", b.log());
 }
 
 #[test]
@@ -195,6 +195,6 @@ fn joining_the_port_of_the_api_says_so() {
     let a = start("a", &loopback().to_string(), &[]);
     let b = start("b", &loopback().to_string(), &[]);
     let answer = a.post("/v1/join", &format!("{{\"addrs\":[\"{}\"]}}", b.http)).json();
-    let why = "something else than gossip answers there: give the port of --bind, not that of --http";
+    let why = "the response is not gossip: use the peer's --bind port, not its --http port";
     assert_eq!((&answer["joined"], &answer["results"][0]["error"]), (&json!(0), &json!(why)));
 }

@@ -38,8 +38,8 @@ fn line(agent: &Agent, event: &str) -> String {
 /// The hosts that the line says to see to.
 fn hosts(line: &str) -> Vec<&str> {
     let remedies = [
-        ("type `systemctl start chronik-agent` on ", ", and start the server there"),
-        ("connect this host to ", " again"),
+        ("run `systemctl start chronik-agent` on ", ", and start the server there"),
+        ("restore this host's network connection to ", " event="),
     ];
     let named =
         remedies.iter().find_map(|(before, after)| Some(line.split_once(before)?.1.split_once(after)?.0));
@@ -54,7 +54,7 @@ fn a_lost_majority_is_one_line_and_ends_by_what_it_says() {
     others[0].kill();
     let missing = line(watcher, "voter-failed");
     assert!(
-        missing.contains(" WARN ") && missing.contains("the vote of node-2 is missing: 2 of 3"),
+        missing.contains(" WARN ") && missing.contains("voter unavailable: node-2; 2 of 3"),
         "{missing}"
     );
     assert_eq!(hosts(&missing), ["node-2"]);
@@ -67,7 +67,7 @@ fn a_lost_majority_is_one_line_and_ends_by_what_it_says() {
     let lost = line(watcher, "quorum-lost");
     // Who hears nobody cannot tell whether the others are gone or it is cut off itself.
     let said =
-        ["quorum is lost without node-2, node-3: 1 of 3", "this agent hears nothing of node-2, node-3"];
+        ["quorum is lost without node-2, node-3: 1 of 3", "this agent has no contact with node-2, node-3"];
     assert!(lost.contains("ERROR") && said.iter().any(|said| lost.contains(said)), "{lost}");
     assert!(lost.contains(" since=\"20") && lost.contains(" voters=3 voters_alive=1"), "{lost}");
     assert!(lines(watcher, "member-failed").len() <= 1, "no line a member: {}", watcher.log());
@@ -118,7 +118,7 @@ fn commands_are_given_each_event_of_their_kind_and_end_with_the_agent() {
         serde_json::from_str::<Value>(first).map_err(|error| error.to_string())
     });
     assert_eq!((&event["event"], &event["level"]), (&"decision".into(), &"info".into()), "{event}");
-    assert!(event["text"].as_str().unwrap().starts_with("the server is told `bootstrap`"), "{event}");
+    assert!(event["text"].as_str().unwrap().starts_with("the decision for the local server is `bootstrap`"), "{event}");
     let failed = "the command of --on decision=echo … failed: exit status: 3: no such pager";
     within(BOUND, || if agent.log().contains(failed) { Ok(()) } else { Err(agent.log()) });
 

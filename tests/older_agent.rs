@@ -54,7 +54,7 @@ fn the_commands_work_against_an_agent_of_the_first_release() {
     let exec = ["--timeout=30s", "--attest", &data, "--", "echo", "{{ decision }}"];
     assert_eq!(succeeds(&["exec"], &exec), "bootstrap\n");
     succeeds(&["bootstrap", "complete"], &[]);
-    assert_eq!(succeeds(&["health"], &["--for=vote"]), "it votes\n");
+    assert_eq!(succeeds(&["health"], &["--for=vote"]), "the local server is a voter\n");
 }
 
 fn serve(mut stream: TcpStream, upstream: &str) {

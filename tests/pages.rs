@@ -25,9 +25,9 @@ fn check(page: &str, expected: &str) {
 #[test]
 fn the_page_of_reasons_is_the_table_of_reasons() {
     let mut page = "# Why a server waits\n\n\
-        Each reason in `GET /v1/bootstrap` has a code for programs and a text for people, which ends in its remedy. A name in\n\
-        braces stands for what is the case. This page is made from the table in `src/core/bootstrap/reason.rs`.\n\n\
-        | code | what is the case | what to do |\n|---|---|---|\n"
+        Each reason in `GET /v1/bootstrap` has a machine-readable code and a message that ends with the suggested fix. Names in\n\
+        braces are placeholders. This page is generated from the table in `src/core/bootstrap/reason.rs`.\n\n\
+        | code | message | what to do |\n|---|---|---|\n"
         .to_owned();
     for entry in Reason::TABLE {
         writeln!(page, "| `{}` | {} | {} |", entry.code, entry.sentence, entry.remedy).unwrap();
@@ -80,21 +80,21 @@ fn logged(folder: &Path, found: &mut BTreeSet<(&'static str, String)>) {
 
 #[test]
 fn the_page_of_the_log_has_every_line_that_asks_for_an_action() {
-    let mut page = "# Lines of the log that ask for an action\n\n\
-        A name in braces stands for what is the case. Names are those of `chronik-agent members`; `since` beside a line is the\n\
-        time from which on it is so. This page is made from the table in `src/notice.rs` and from the calls in the source.\n\n\
+    let mut page = "# Log messages that need action\n\n\
+        Names in braces are placeholders. Nodes are named as in `chronik-agent members`. The `since` field of a log line is the\n\
+        time at which the condition began. This page is generated from the table in `src/notice.rs` and the logging calls in the source.\n\n\
         ## Events\n\n\
-        What happens together is told together, a second after it is quiet: a partition is one line. An event has its name in the\n\
-        field `event`.\n\n\
-        | event | level | what is the case | what to do |\n|---|---|---|---|\n"
+        Changes that happen together are logged together, after one second without further changes, so a partition produces one\n\
+        line. The `event` field holds the name of the event.\n\n\
+        | event | level | message | what to do |\n|---|---|---|---|\n"
         .to_owned();
     for row in NOTICES {
         let remedy = if row.remedy.is_empty() { "nothing" } else { row.remedy };
         writeln!(page, "| `{}` | {} | {} | {remedy} |", row.event.word(), row.level, row.sentence).unwrap();
     }
-    page += "\nThe texts of a `conflict` are those of `two_clusters` and `duplicate_id` among the [reasons](reasons.md).\n\n\
-        ## Everything else\n\n\
-        Each of these says what to do, or shows a text that does.\n\n| level | line |\n|---|---|\n";
+    page += "\nA `conflict` event uses the messages of the `two_clusters` and `duplicate_id` [reasons](reasons.md).\n\n\
+        ## Other warnings and errors\n\n\
+        Each of these messages says what to do, or includes an error that does.\n\n| level | message |\n|---|---|\n";
     let mut found = BTreeSet::new();
     logged(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut found);
     for (level, line) in found {
@@ -106,10 +106,10 @@ fn the_page_of_the_log_has_every_line_that_asks_for_an_action() {
 #[test]
 fn the_page_of_metrics_is_what_an_agent_shows() {
     let mut page = "# Metrics\n\n\
-        `GET /metrics` of each agent has these, in the format of Prometheus. Rules for alerts are in\n\
-        [`deploy/prometheus`](../../deploy/prometheus/alerts.yaml), a dashboard is in\n\
-        [`deploy/grafana`](../../deploy/grafana/chronik-agent.json). This page is made from what an agent shows.\n\n\
-        | metric | kind | what it says |\n|---|---|---|\n"
+        Each agent serves these metrics at `GET /metrics`, in Prometheus format. Alert rules are in\n\
+        [`deploy/prometheus`](../../deploy/prometheus/alerts.yaml), and a dashboard is in\n\
+        [`deploy/grafana`](../../deploy/grafana/chronik-agent.json). This page is generated from an agent's output.\n\n\
+        | metric | type | description |\n|---|---|---|\n"
         .to_owned();
     let shown = Agent::start(&[]).get("/metrics").body;
     let mut help = "";

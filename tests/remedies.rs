@@ -537,7 +537,7 @@ fn members_differ_ends_with_the_wrong_report() {
     let other = places[1].start(&["--join", &all, "--endpoint", "peer=:2380"]);
     adopt(&other, 1000, &peers[1..]);
     let message = message(&asked, "members_differ");
-    assert!(message.contains("only the server has node-1, only the other list nobody"), "{message}");
+    assert!(message.contains("only in the server's list: node-1; only in the agent's list: none"), "{message}");
     assert!(message.ends_with("`chronik-agent bootstrap retract` on the node that made it"), "{message}");
     assert_eq!(run(["bootstrap", "retract", &other.at()]).code, 0);
     let answer = wait_until(&asked, LOOK, |answer| answer["reasons"] == json!([]));
@@ -617,7 +617,7 @@ fn cluster_given_up_ends_with_an_empty_directory() {
     let of_both = message(&agents[6], "two_clusters");
     carry_out(&agents[6], &of_both, Some(("ID", kept.as_str().unwrap())));
     let given_up = message(&agents[3], "cluster_given_up");
-    assert!(given_up.contains("empty its data directory and attest that it is blank"), "{given_up}");
+    assert!(given_up.contains("empty its data directory and report that it has no data"), "{given_up}");
     attest(&agents[3], "new", None);
     assert_eq!(decided(&agents[3], "join")["cluster_id"], kept);
 }

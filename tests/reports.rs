@@ -44,7 +44,7 @@ fn an_agent_that_can_reach_nobody_from_its_address_says_so() {
     let agent = start("n", &loopback().to_string(), &["--join", "192.0.2.7"]);
     within(PATIENCE, || {
         let log = agent.log();
-        let says = log.contains("nobody else can be reached from the address of --bind");
+        let says = log.contains("other hosts cannot be reached from the --bind address");
         says.then_some(()).ok_or(log)
     });
 }

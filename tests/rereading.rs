@@ -50,7 +50,7 @@ fn a_hangup_takes_over_what_it_can_and_names_what_needs_a_restart() {
     dir.file("agent.toml", &next);
     agent.signal("HUP");
     assert!(line(&agent, "--tag is zone=b, and was zone=a").contains(" INFO "));
-    let waits = line(&agent, "--profile stays lan until a restart, and is wan then: type `systemctl restart");
+    let waits = line(&agent, "--profile stays lan until a restart, and is wan then: run `systemctl restart");
     assert!(waits.contains(" WARN "), "{waits}");
     // The seed is asked at once, and the other sees what is announced now.
     within(BOUND, || {
@@ -83,7 +83,7 @@ fn a_file_that_is_wrong_anywhere_changes_nothing() {
         let Ended { code, out, error } = run(["config", "reload", &agent.at()]);
         assert_eq!((code, out.as_str()), (1, ""), "{error}");
         assert!(error.contains(why), "{error}");
-        line(&agent, "the configuration stays as it is: ");
+        line(&agent, "cannot apply the new configuration; keeping the current one: ");
         assert_eq!(own_tags(&agent), json!({"zone": "a"}));
     }
     dir.file("agent.toml", "[tag]\nzone = 'b'\n");
@@ -108,7 +108,7 @@ fn tags_and_levels_are_said_to_the_running_agent_and_stand_over_its_file() {
     line(&agent, "--log-level is chronik_agent::http=trace,info, and was ");
     let wrong = level("loud");
     assert!(
-        wrong.code == 1 && wrong.error.contains("--log-level \"loud\" has no level `loud`"),
+        wrong.code == 1 && wrong.error.contains("--log-level \"loud\" has an invalid level `loud`"),
         "{}",
         wrong.error
     );

@@ -56,7 +56,7 @@ fn whatever_a_server_answers_wrongly_changes_nothing_and_is_said_with_a_remedy()
         ),
         (
             "HTTP/1.1 307 Temporary Redirect\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\n\r\n",
-            "redirects to \\\"http://127.0.0.1:1/\\\": say with --server",
+            "redirects to \\\"http://127.0.0.1:1/\\\": set --server",
         ),
         (&ok("nonsense"), "gave no usable reply"),
         (&ok(&huge), "answered with more than 262144 bytes"),
@@ -64,7 +64,7 @@ fn whatever_a_server_answers_wrongly_changes_nothing_and_is_said_with_a_remedy()
         ("", "connection closed before message completed"),
         (
             &ok(r#"{"header":{"cluster_id":"43","member_id":"1"},"version":"3.4.99","leader":"1"}"#),
-            "answered for two servers, 1 of cluster 2b and 1 of cluster 2a: say with --server",
+            "answered for two servers, 1 of cluster 2b and 1 of cluster 2a: set --server",
         ),
     ] {
         stub.answer(response);
@@ -99,8 +99,8 @@ fn a_server_with_another_address_than_its_agent_announces_is_not_taken_for_its_o
         answer["driver"]["troubles"].as_array().is_some_and(|all| !all.is_empty())
     });
     let expected = format!(
-        "etcd at {} has the address 10.9.9.9:2380 for other members, which this agent does not announce: announce it with \
-         --endpoint, or say with --server where the one beside this agent is asked",
+        "etcd at {} has the peer address 10.9.9.9:2380, which this agent does not announce: announce it with \
+         --endpoint, or point --server at this agent's local server",
         stub.url
     );
     assert_eq!(said["driver"]["troubles"], json!([expected]));
@@ -199,7 +199,7 @@ fn a_follower_that_has_missed_a_change_is_told_of() {
     wait_until(&agents[0], "/v1/members", |answer| answer["members"].as_array().map(Vec::len) == Some(3));
     lists(0, &[&one, &two, &third]);
     let lags = wait_until(&agents[1], LOOK, |answer| answer["reasons"][0]["code"] == "members_differ");
-    assert!(lags["reasons"][0]["message"].to_string().contains("start the server again"), "{lags}");
+    assert!(lags["reasons"][0]["message"].to_string().contains("restart the server"), "{lags}");
     within(Duration::from_secs(20), || {
         let log = agents[1].log();
         let is_told = log.lines().any(|line| line.contains(" WARN ") && line.contains("members_differ"));

@@ -114,7 +114,7 @@ pub(crate) fn besiege(seconds: u64, keys: Keys) -> Vec<Row> {
         agents.iter().map(|agent| agent.log().lines().filter(|line| is_verdict(line)).count()).sum::<usize>();
     ended.store(true, Ordering::Relaxed);
     let reflected = counting.join().unwrap();
-    let still = agents.iter().filter(|agent| agent.log().contains("has stood still")).count();
+    let still = agents.iter().filter(|agent| agent.log().contains("has been stalled")).count();
     let (there, gone): (Vec<_>, Vec<_>) = agents.iter().partition(|agent| within_reach(agent));
     let peak = there.iter().map(|agent| memory::peak_kb(agent.pid())).max().unwrap_or_default();
     seen.millis.sort_by(f64::total_cmp);

@@ -45,16 +45,16 @@ fn with_token(head: &str, token: &str) -> String {
 #[test]
 fn an_address_for_others_wants_a_token_file() {
     let ended = run(["--check", "--bind", "127.0.0.1:0", "--http", "0.0.0.0:7000"]);
-    let expected = "chronik-agent: --http 0.0.0.0:7000 is no loopback address, and whoever reaches it could change \
-                    things: give --http-token-file FILE, or listen on 127.0.0.1:7000 or unix:PATH\n";
+    let expected = "chronik-agent: --http 0.0.0.0:7000 is not a loopback address, so other hosts could make changes \
+                    without a token: give --http-token-file FILE, or listen on 127.0.0.1:7000 or unix:PATH\n";
     assert_eq!(ended, Ended::failed(64, expected));
     let dir = Dir::new();
     let file = write_token(&dir, 0o644);
     let Ended { code, error, .. } =
         run(["--check", "--bind", "127.0.0.1:0", "--http", "[::]:7000", "--http-token-file", &file]);
     let expected = format!(
-        "chronik-agent: --http-token-file {file}: others can read or change it (mode 0644): chmod 640 or 600; of a secret that Kubernetes \
-         mounts, set `defaultMode: 0400`\n"
+        "chronik-agent: --http-token-file {file}: others can read or change it (mode 0644): chmod 640 or 600; for a Kubernetes secret \
+         volume, set `defaultMode: 0400`\n"
     );
     assert_eq!((code, error), (64, expected));
 }
@@ -63,8 +63,8 @@ fn an_address_for_others_wants_a_token_file() {
 fn changes_need_the_token_and_from_elsewhere_reading_does_too() {
     let (agent, port) = start_guarded(&[]);
     let here = agent.http.port();
-    let detail = "this needs the token of the agent's --http-token-file: send `Authorization: Bearer TOKEN`, or give \
-                  the command --http-token-file FILE";
+    let detail = "this request needs the token in the agent's --http-token-file: send `Authorization: Bearer TOKEN`, or run \
+                  the command with --http-token-file FILE";
     let refused = [
         ask(here, "POST /v1/leave"),
         ask(here, &with_token("POST /v1/leave", "correct-horse-battery-stapl")),
@@ -94,7 +94,7 @@ fn the_command_line_brings_the_token() {
     let (mut agent, port) = start_guarded(&[]);
     let at = format!("--http=127.0.0.1:{port}");
     let Ended { code, error, .. } = run(["members", &at]);
-    assert!(code == 1 && error.contains("refused /v1/members: this needs the token"), "{code} {error}");
+    assert!(code == 1 && error.contains("refused /v1/members: this request needs the token"), "{code} {error}");
     let file = agent.dir.0.join("token").display().to_string();
     assert_eq!(run(["members", &at, "--http-token-file", &file]).code, 0);
     assert_eq!(run(["health", &at]).code, 0);

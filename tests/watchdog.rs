@@ -19,7 +19,7 @@ fn an_agent_that_hangs_on_its_disk_ends_and_founds_when_it_is_started_again() {
     let other = start("other", &addrs[1], &flags);
     assert_eq!(stuck.wait_for_end(), 1, "it runs on");
     let log = stuck.log();
-    assert!(log.contains("the agent's task has stood still for 8 s"), "{log}");
+    assert!(log.contains("the agent's event loop has been stalled for 8 s"), "{log}");
     std::fs::remove_file(pipe).unwrap();
     stuck.restart();
     for agent in [&stuck, &other] {
