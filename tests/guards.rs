@@ -47,7 +47,7 @@ use crate::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Five members that lose packets for five minutes.
+/// Runs a five-member cluster with 15 % packet loss for five minutes.
 fn much_lost(seed: u64) -> (World, Vec<Node>) {
     let (mut world, nodes) = cluster(seed, 5);
     world.network.loss = 0.15;
@@ -56,8 +56,8 @@ fn much_lost(seed: u64) -> (World, Vec<Node>) {
     (world, nodes)
 }
 
-/// Without the guard a refuted suspicion makes the healthy node renew itself: at 20 % loss dozens of times an hour,
-/// and clusters of three do not come to rest.
+/// Without the guard, a refuted suspicion still makes the healthy node renew its identity: dozens of times an hour at
+/// 20 % loss, and three-node clusters never settle.
 #[test]
 fn a_refuted_suspicion_makes_nobody_renew() {
     let (mut suspicions, mut renewals) = (0, 0);
@@ -66,7 +66,7 @@ fn a_refuted_suspicion_makes_nobody_renew() {
         suspicions += world.history.changes.iter().filter(|change| change.status == Suspect).count();
         let failures = world.history.changes.iter().filter(|change| change.status == Failed).count();
         let renewed: u64 = nodes.iter().map(|node| world.gossip(*node).counters().renewals).sum();
-        // A member that was called failed must renew itself; no other may.
+        // A member that was declared failed must renew its identity; no other member may.
         if failures == 0 {
             renewals += renewed;
         }
@@ -77,7 +77,8 @@ fn a_refuted_suspicion_makes_nobody_renew() {
     assert_eq!(renewals, 0, "renewals without any failure, after {suspicions} suspicions");
 }
 
-/// Without the core's join loop the engine falls idle for ever once it is alone.
+/// Checks that isolated nodes rejoin. Without the core's join loop, the SWIM engine stays idle for ever once it has no
+/// peers.
 fn all_alone(seed: u64) {
     let (mut world, nodes) = cluster(seed, 5);
     for node in &nodes {
@@ -94,8 +95,8 @@ fn all_who_are_alone_find_each_other_again() {
     all_alone(1);
 }
 
-/// With the engine's own number of transmissions (5 for twenty members) every eighth crash leaves a member with a ghost,
-/// until its own probe finds out many periods later.
+/// Checks that every member learns of a crash. With the engine's default retransmit count (5 for twenty members), one
+/// crash in eight leaves some member with a stale entry until its own probe fails, many periods later.
 fn rumour(seed: u64) {
     let (mut world, nodes) = cluster(seed, 20);
     world.crash(19);
@@ -114,7 +115,7 @@ fn a_rumour_reaches_everyone() {
     }
 }
 
-/// A restart with an older clock: the epoch on disk wins over the clock.
+/// Restarts a node with its clock set back: the epoch on disk takes precedence over the clock.
 fn older_clock(seed: u64) {
     let (mut world, nodes) = cluster(seed, 3);
     world.crash(2);
@@ -131,8 +132,8 @@ fn a_restart_with_an_older_clock_joins_at_once() {
     older_clock(2);
 }
 
-/// An old volume restored: the disk is behind the cluster by an hour. Without the jump the node renews itself at the
-/// rate of the round trip, millions of times.
+/// Restores an old volume, whose epoch is an hour behind the one that the cluster knows. Unless the node advances its
+/// epoch, it renews its identity once per round trip, millions of times.
 fn older_disk(seed: u64) {
     let (mut world, nodes) = cluster(seed, 3);
     let before = world.epoch_on_disk(2);
@@ -156,7 +157,8 @@ fn a_node_whose_disk_went_back_jumps_past_its_later_life() {
     older_disk(3);
 }
 
-/// Two processes with one node id: both report it, the later one stops, the cluster keeps the earlier one.
+/// Runs two processes with the same node id: both report the conflict, the later one stops, and the cluster keeps the
+/// earlier one.
 fn copied_disk(seed: u64) {
     let (mut world, nodes) = cluster(seed, 3);
     let copy = world.add_host("chronik", nodes.iter().map(|node| World::addr_of(*node)).collect());
@@ -182,7 +184,7 @@ fn a_copied_state_directory_is_reported_and_the_copy_stops() {
     copied_disk(4);
 }
 
-/// Five members, of which one has a tag of `length` bytes.
+/// Creates a five-member cluster in which one member has a tag of `length` bytes.
 fn long_metadata(seed: u64, length: usize) -> World {
     let (mut world, _) = cluster(seed, 5);
     world.drive_gossip(0, |gossip, now| {
@@ -194,7 +196,7 @@ fn long_metadata(seed: u64, length: usize) -> World {
     world
 }
 
-/// A rumour that the engine accepts and can never send would stay in its queue for ever, and keep it sending.
+/// A rumour that the SWIM engine accepts but can never send would stay queued for ever and cause endless traffic.
 #[test]
 fn a_cluster_at_rest_sends_no_rumours() {
     for length in [500, 900, 1_000, 1_050, 1_100, 1_150, 2_000] {
@@ -216,15 +218,15 @@ fn set_version(world: &mut World, version: u32) {
     });
 }
 
-/// The tag `v` of the first node as `node` has last read it.
+/// Returns the first node's tag `v`, as last seen by `node`.
 fn version_at(world: &World, node: Node) -> u32 {
     let metadata = world.gossip(node).metadata(world.id(0));
     let tag = metadata.and_then(|metadata| metadata.tags.get(&"v".parse().unwrap()));
     tag.map_or(0, |tag| tag.parse().unwrap())
 }
 
-/// Every third datagram comes once more, up to ten seconds late: rumours that are old by then, in any order. One member
-/// is cut off meanwhile, and brings old news of the first back to the others by itself.
+/// Duplicates every third datagram up to ten seconds late, so stale rumours arrive in any order. One member is
+/// partitioned meanwhile, and brings back stale metadata of the first node when it returns.
 fn old_rumours(seed: u64) {
     let (mut world, nodes) = cluster(seed, 6);
     world.network.repeat = Some(Repeat { share: 0.3, latest: 10 * SECOND });
@@ -266,7 +268,7 @@ fn old_rumours(seed: u64) {
     world.run_for(20 * SECOND);
     let before = world.traffic.datagrams;
     world.run_for(60 * SECOND);
-    // Probes and their answers alone, as for the cluster at rest.
+    // Only probes and acks, as in an idle cluster.
     let sent = world.traffic.datagrams - before;
     assert!(sent <= 2_412, "seed {seed}: old rumours go round for ever, {sent} datagrams in a minute");
 }
@@ -311,8 +313,8 @@ fn a_node_that_is_its_own_seed_is_no_member_to_itself() {
     own_seed(1);
 }
 
-/// A node that gives way starts its engine afresh. Timers of the old engine would drive the new one a second time: twice
-/// the probes, and stages of probes that it never began.
+/// A node that rejoins after a partition restarts its SWIM engine. The old engine's timers must not reach the new one:
+/// they would double the probe rate and advance probes that it never started.
 fn discarded_engines(seed: u64) {
     let (mut world, nodes) = cluster(seed, 5);
     for _ in 0..3 {
@@ -339,11 +341,12 @@ fn the_timers_of_a_discarded_engine_are_never_delivered() {
     }
 }
 
-/// A late packet about its own death makes the engine rejoin, if it gets to see it.
+/// Checks that a node that has left stays away. The SWIM engine would rejoin if it saw a late packet that declares it
+/// failed.
 fn late_news_of_death(seed: u64) {
     let (mut world, nodes) = cluster(seed, 5);
     world.pause(4);
-    // The others have called it failed, and packets that say so wait in its socket when it leaves.
+    // The others have declared it failed, and those packets are still in its socket buffer when it leaves.
     assert!(world.run_until(10 * SECOND, |world| world.all_say(&nodes[..4], 4, Failed)).is_some());
     let before = world.history.changes.len();
     world.drive_gossip(4, |gossip, now| gossip.leave(now));
@@ -360,10 +363,10 @@ fn a_member_that_has_left_stays_away_whatever_it_hears() {
     late_news_of_death(6);
 }
 
-/// A process that was stopped and goes on must not call members failed because it did not hear them meanwhile.
+/// Checks that a process that resumes after a pause does not declare members failed for being silent during the pause.
 fn pause(seed: u64, seconds: u32) {
     let (mut world, nodes) = cluster(seed, 5);
-    // A little loss leaves the paused member with suspicions to come back to.
+    // With a little packet loss, the paused member has open suspicions when it resumes.
     world.network.loss = 0.05;
     world.run_for(5 * SECOND);
     let before = world.history.changes.len();
@@ -392,7 +395,8 @@ fn a_pause_makes_nobody_healthy_fail() {
     }
 }
 
-/// A suspicion that ran out during the pause: the suspect could not be heard meanwhile, so it gets its time once more.
+/// Checks that a suspicion timeout that expired during a pause is restarted, because a refutation could not have been
+/// received.
 fn pause_under_suspicion(seed: u64) {
     let (mut world, nodes) = cluster(seed, 5);
     world.network.loss = 0.4;
@@ -420,7 +424,8 @@ fn a_suspicion_that_ran_out_during_a_pause_may_still_be_refuted() {
     }
 }
 
-/// A restart while the member is still suspected is only a change of name to the engine; readers must still see it.
+/// Restarts a member while it is suspect. The SWIM engine sees only an identity change, but API clients must still see
+/// the restart.
 fn quick_restart(seed: u64) {
     let (mut world, nodes) = cluster(seed, 3);
     let epoch = |world: &World| world.gossip(0).membership().members[&world.id(2)].epoch;
@@ -438,7 +443,7 @@ fn a_quick_restart_shows_as_a_new_epoch() {
     quick_restart(7);
 }
 
-/// An address that a dead node had and a new one gets: the dead one is called failed, the new one is another member.
+/// Gives a dead node's address to a new node: the dead node is declared failed, and the new one is a separate member.
 fn reused_address(seed: u64) {
     let (mut world, nodes) = cluster(seed, 3);
     let dead = world.id(2);

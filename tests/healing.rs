@@ -1,5 +1,5 @@
-//! Partitions that heal: all agree within seconds, no healthy member was ever called failed by its own side, and no member
-//! of the larger side has to renew itself.
+//! Tests recovery from partitions: all members agree within seconds, no healthy member is declared failed by its own
+//! side, and no member of the larger side has to renew its identity.
 
 use std::time::Duration;
 
@@ -14,19 +14,20 @@ use crate::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Number of renewals of each of `nodes`.
+/// Returns the number of identity renewals of each of `nodes`.
 fn renewals(world: &World, nodes: &[Node]) -> Vec<u64> {
     nodes.iter().map(|node| world.gossip(*node).counters().renewals).collect()
 }
 
-/// Parts `count` nodes into the first `left` and the rest for `time`, and returns how long all took to agree again.
+/// Partitions `count` nodes into the first `left` and the rest for `time`, and returns how long they took to agree
+/// again.
 fn heals(seed: u64, count: usize, left: usize, time: Duration) -> Duration {
     let (mut world, nodes) = cluster(seed, count);
     world.run_for(10 * SECOND);
     let (one, other) = nodes.split_at(left);
     world.cut(one, other);
     world.run_for(time);
-    // A member that has lost all others doubts itself first, and may still list them as alive.
+    // A member that has lost all peers first assumes that it is the one cut off, and may still list them as alive.
     let (larger, smaller) = if left * 2 > count { (one, other) } else { (other, one) };
     assert!(smaller.iter().all(|gone| world.all_say(larger, *gone, Failed)), "seed {seed}: not parted");
     let before = renewals(&world, larger);
@@ -72,7 +73,7 @@ fn two_that_lost_each_other_find_each_other_again() {
     }
 }
 
-/// Servers that have founded a cluster and have come to rest; with the WAN profile each has a place of its own.
+/// Returns a bootstrapped, settled cluster. With the WAN profile, each server has its own location.
 fn founded(seed: u64, timing: Timing, count: usize) -> (World, Vec<Node>) {
     let mut world = World::new(seed);
     world.timing = timing;
@@ -86,7 +87,8 @@ fn founded(seed: u64, timing: Timing, count: usize) -> (World, Vec<Node>) {
     (world, nodes)
 }
 
-/// Asserts that all agree within `limit`, and that none of `these` has called another of them failed since `from`.
+/// Asserts that all nodes agree within `limit`, and that none of `these` has declared another of them failed since
+/// `from`.
 fn assert_agreement(
     world: &mut World,
     limit: Duration,
@@ -106,9 +108,9 @@ fn assert_agreement(
     assert_eq!(wrong, None, "{what}: {said:?}");
 }
 
-/// A member that hears the others and is not heard learns that it is called failed, begins a new life, and after half a
-/// minute calls all others failed. Without the guard, when it is heard again the others take that life for a new member
-/// and believe its verdicts.
+/// Drops a member's outgoing packets. It learns that it was declared failed, renews its identity, and after half a
+/// minute declares all others failed. Without the guard, the others treat it as a new member when it recovers, and
+/// accept those declarations.
 fn mute(seed: u64, timing: Timing) {
     let (mut world, nodes) = founded(seed, timing, 3 + usize::try_from(seed % 8).unwrap());
     let (mute, others) = nodes.split_first().unwrap();
@@ -130,8 +132,8 @@ fn a_member_that_was_not_heard_disturbs_no_other_when_it_is_back() {
     }
 }
 
-/// Verdicts fall one after the other, each after another time. If the partition ends meanwhile, the smaller side seems
-/// large to its members that have not judged all others, and verdicts of both sides are on their way.
+/// Heals a partition while members are still being declared failed, one by one. Members of the smaller side then
+/// overestimate its size, and failure declarations from both sides are in flight.
 fn ends_while_verdicts_fall(seed: u64) {
     let (mut world, nodes) = founded(seed, Timing::WAN, 4 + usize::try_from(seed % 7).unwrap());
     let (smaller, larger) = nodes.split_at((nodes.len() - 1) / 2);
@@ -154,8 +156,8 @@ fn a_partition_that_ends_while_verdicts_fall_makes_no_member_fail_on_its_own_sid
     }
 }
 
-/// A member that is not heard suspects the members that do not answer it, and that is not heard either. Without the guard
-/// the suspicion lasts for as long as the patience with the suspect does.
+/// Drops a member's outgoing packets, so it suspects its peers and they never learn of the suspicion. Without the
+/// guard, the suspicion lasts for the whole suspicion timeout.
 fn untold_suspect(seed: u64) {
     let (mut world, nodes) = founded(seed, Timing::WAN, 3);
     let (mute, others) = nodes.split_first().unwrap();
@@ -173,7 +175,8 @@ fn a_suspect_that_was_never_told_is_told_when_it_is_heard() {
     }
 }
 
-/// Its pings are for their former lives, and a node that hears nobody judges nobody: only its next comparison used to end that.
+/// The node's pings address its peers' previous generations, and a node that hears from no peer declares none failed.
+/// Recovery must not have to wait for the next anti-entropy round.
 #[test]
 fn a_node_finds_the_others_again_that_have_restarted_and_forgotten_it() {
     for seed in 0..20 {

@@ -1,5 +1,5 @@
-//! Packets of strangers and of damaged networks at a running cluster: no member is called failed, no agent ends, and memory
-//! does not grow.
+//! Sends malicious and corrupt packets to a running cluster: no member may be declared failed, no agent may exit, and
+//! memory must stay bounded.
 
 use std::{
     io::{ErrorKind, Read as _, Write as _},
@@ -19,7 +19,7 @@ use crate::{
 
 const ALL: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
 const DATAGRAMS: u32 = 100_000;
-/// Most memory that may be resident; a quiet agent has 10 to 15 MB in a development build.
+/// Limit on resident memory. An idle agent uses 10 to 15 MB in a development build.
 const RSS_MB: u64 = 96;
 
 pub(crate) fn rss_mb(agent: &Agent) -> u64 {
@@ -34,7 +34,8 @@ pub(crate) fn gossip_addr(agent: &Agent) -> SocketAddr {
     agent.get("/v1/self").json()["bound"].as_str().unwrap().parse().unwrap()
 }
 
-/// Asserts that no agent ever called a member failed. A suspicion may come and be refuted, on a busy machine.
+/// Asserts that no agent ever declared a member failed. Refuted suspicions are allowed, since they occur on a busy
+/// machine.
 pub(crate) fn assert_none_was_called_failed(agents: &[&Agent]) {
     for agent in agents {
         for name in ["a", "b", "c"] {
@@ -44,8 +45,8 @@ pub(crate) fn assert_none_was_called_failed(agents: &[&Agent]) {
     within(Duration::from_secs(5), || all_say(agents.iter().copied(), &ALL));
 }
 
-/// Forwards streams for ever, both ways: a member that checks if a process listens at the tap's address is to find the
-/// agent behind it.
+/// Forwards TCP connections in both directions indefinitely, so that a TCP probe of the tap's address reaches the agent
+/// behind it.
 fn forward_streams(tap: TcpListener, to: SocketAddr) {
     let pass = |mut from: TcpStream, mut to: TcpStream| {
         std::thread::spawn(move || {
@@ -62,7 +63,8 @@ fn forward_streams(tap: TcpListener, to: SocketAddr) {
     }
 }
 
-/// A trio whose first member advertises the address of a tap, which forwards everything; returns the datagrams so far.
+/// Starts three agents, the first of which advertises the address of a forwarding tap. Also returns the datagrams
+/// captured so far.
 pub(crate) fn tapped_trio(more: &[&str]) -> ([Agent; 3], Vec<Vec<u8>>) {
     let (addrs, seeds) = addrs(3);
     let tap = UdpSocket::bind((loopback(), 7946)).unwrap();
@@ -72,7 +74,7 @@ pub(crate) fn tapped_trio(more: &[&str]) -> ([Agent; 3], Vec<Vec<u8>>) {
     let a = start("a", &addrs[0], &[&flags[..], &["--advertise", &tap_addr]].concat());
     let (b, c) = (start("b", &addrs[1], &flags), start("c", &addrs[2], &flags));
     let to = gossip_addr(&a);
-    // The forwarding of streams and of datagrams ends with the test's process.
+    // The forwarding threads end with the test process.
     std::thread::spawn(move || forward_streams(streams, to));
     tap.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
     let mut packets = Vec::new();
@@ -90,7 +92,7 @@ pub(crate) fn tapped_trio(more: &[&str]) -> ([Agent; 3], Vec<Vec<u8>>) {
     ([a, b, c], packets)
 }
 
-/// A random datagram of the kinds that a hostile or broken network may bring.
+/// Returns a random datagram such as a hostile or faulty network might deliver.
 pub(crate) fn datagram(rng: &mut StdRng, packets: &[Vec<u8>]) -> Vec<u8> {
     let mut real = packets[rng.random_range(0..packets.len())].clone();
     match rng.random_range(0..5) {
@@ -99,7 +101,7 @@ pub(crate) fn datagram(rng: &mut StdRng, packets: &[Vec<u8>]) -> Vec<u8> {
             rng.fill_bytes(&mut random);
             return random;
         }
-        // A good envelope around rubbish.
+        // A valid envelope with a garbage payload.
         1 => {
             rng.fill_bytes(&mut real);
             let ours = "chronik".parse().unwrap();
@@ -112,7 +114,7 @@ pub(crate) fn datagram(rng: &mut StdRng, packets: &[Vec<u8>]) -> Vec<u8> {
                 real[at] ^= 1 << rng.random_range(0..8);
             }
         }
-        // The cluster's name begins at the fifth byte, and has a checksum behind it.
+        // The cluster name starts at the fifth byte and is followed by a checksum.
         _ => {
             let other = "chronic".parse().unwrap();
             return wire::seal(&other, wire::Kind::Swim, &real[4 + 7 + 4..]).to_vec();
@@ -133,7 +135,8 @@ fn a_hundred_thousand_datagrams_change_nothing() {
     let begin = now();
     for n in 0..DATAGRAMS {
         socket.send_to(&datagram(&mut rng, &packets), targets[n as usize % 3]).unwrap();
-        // Faster than the agents read, the kernel would drop most: an answer every now and then keeps pace.
+        // The kernel drops datagrams that arrive faster than the agents read them, so an occasional request paces the
+        // sender.
         if n % 300 == 0 {
             assert_eq!(a.get("/livez").status(), 200);
         }
@@ -158,7 +161,7 @@ fn the_api_is_served_while_datagrams_pour_in() {
     let [a, b, c] = trio(&[]);
     let to = gossip_addr(&a);
     let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
-    // The costliest kind of rubbish: all of it is read before it is refused.
+    // The most expensive kind of garbage: it is read completely before it is rejected.
     let rubbish = wire::seal(&"chronik".parse().unwrap(), wire::Kind::Swim, &[0xC7; 1100]);
     let flood = |_| {
         let (stop, rubbish) = (stop.clone(), rubbish.clone());
@@ -190,7 +193,7 @@ fn the_api_is_served_while_datagrams_pour_in() {
     assert_none_was_called_failed(&[&a, &b, &c]);
 }
 
-/// Opens a stream from this address of loopback.
+/// Opens a TCP connection from the given loopback address.
 fn connect_from(host: Ipv4Addr, to: SocketAddr) -> TcpStream {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
     runtime.block_on(async {
@@ -202,7 +205,7 @@ fn connect_from(host: Ipv4Addr, to: SocketAddr) -> TcpStream {
     })
 }
 
-/// True if the other side has closed; false if it is silent.
+/// Returns true if the peer has closed the connection, and false if it has sent nothing.
 fn is_closed(stream: &mut TcpStream) -> bool {
     let mut answer = [0; 64];
     stream.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
@@ -245,14 +248,14 @@ fn streams_of_strangers_are_closed_and_cost_nothing() {
         count => Err(format!("{count} of {} refused", sayings.len())),
     };
     within(Duration::from_secs(3), counted);
-    // Slow streams: they announce the longest frame, send a little, and stay. Without a bound one host would fill all
-    // places.
+    // Slow connections announce a maximum-size frame, send a few bytes and stay open. Without a per-source limit, one
+    // host would use up all connection slots.
     let slow = |host, count: usize| -> Vec<_> {
         (0..count)
             .map(|_| {
                 let mut stream = connect_from(host, to);
                 stream.write_all(&(8_u32 << 20).to_be_bytes()).unwrap();
-                // A stream over the bound may be closed already.
+                // A connection over the limit may already be closed.
                 stream.write_all(&[0xC7, 1]).ok();
                 stream
             })
@@ -266,7 +269,7 @@ fn streams_of_strangers_are_closed_and_cost_nothing() {
         count => Err(format!("{count} of 300 streams of one host are closed")),
     });
     let slow: Vec<_> = greedy.into_iter().chain(slow(other, 64)).collect();
-    // Meanwhile a crash is noticed, and so is a return, which needs a stream.
+    // Meanwhile the cluster still detects a crash, and a rejoin, which needs a TCP connection.
     b.kill();
     let gone = [("a", "alive"), ("b", "failed"), ("c", "alive")];
     within(Duration::from_secs(3), || all_say([&a, &c], &gone));

@@ -1,4 +1,4 @@
-//! Hosts as they are: logs that cannot be written, stops that arrive twice, addresses that nobody reaches.
+//! Tests awkward host conditions: unwritable logs, repeated stop signals and unreachable addresses.
 
 use std::{
     fs::{File, OpenOptions},
@@ -15,7 +15,7 @@ use crate::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// An agent whose log goes there, and the pipe that tells when it has its API.
+/// Starts an agent that logs to `log`, and waits until its API socket exists.
 fn agent_with(log: Stdio, dir: &Dir, format: &str) -> Child {
     let (addr, socket) = (loopback().to_string(), dir.0.join("api"));
     let http = format!("unix:{}", socket.display());
@@ -26,7 +26,7 @@ fn agent_with(log: Stdio, dir: &Dir, format: &str) -> Child {
     child
 }
 
-/// Asserts that an agent answers, and that it ends at a signal as if all were well.
+/// Asserts that the agent responds, and exits normally on a signal.
 fn assert_is_well(mut agent: Child, dir: &Dir) {
     let socket = dir.0.join("api").display().to_string();
     let answers = || crate::running::over_unix(&socket, "GET /v1/self HTTP/1.1\r\nHost: x\r\n").status();
@@ -53,7 +53,7 @@ fn an_agent_goes_on_whose_log_cannot_be_written() {
     }
 }
 
-/// A full pipe holds up whoever writes to it: a supervisor that hangs, or a terminal that somebody has stopped.
+/// A full pipe blocks the writer, as happens with a hung supervisor or a stopped terminal.
 #[test]
 fn an_agent_goes_on_whose_log_nobody_reads() {
     let (mut reader, writer) = pipe().unwrap();
@@ -81,7 +81,7 @@ fn one_stop_that_arrives_as_two_signals_is_one_stop() {
     }
 }
 
-/// It can speak, and nobody reaches it: behind a bridge without `--advertise`, or a firewall that lets one way through.
+/// An agent can send but is unreachable, as behind a bridge without `--advertise`, or a one-way firewall.
 #[test]
 fn a_member_that_cannot_be_reached_stays_as_it_is_and_is_told_of_once() {
     let (addrs, seeds) = addrs(3);
@@ -93,7 +93,7 @@ fn a_member_that_cannot_be_reached_stays_as_it_is_and_is_told_of_once() {
         let lines = agent.log();
         lines.lines().filter(|line| line.contains("a member is sending messages") && line.contains(&nowhere)).count()
     };
-    // A suspicion of before may still come to its end.
+    // An earlier suspicion may still be open.
     let is_settled = |agent: &Agent| {
         let log = agent.log();
         let last = log.lines().rfind(|line| line.contains("name=mute "));

@@ -1,5 +1,5 @@
-//! The state directory: it has one agent and is kept over restarts; an agent reports one that is locked, copied, damaged or
-//! not to be written to.
+//! Tests the state directory: it belongs to one agent and survives restarts, and the agent reports one that is locked,
+//! copied, corrupt or read-only.
 
 use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt as _, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::{
     running::{Agent, Dir, Ended, program},
 };
 
-/// Runs an agent that cannot start, to its end.
+/// Runs an agent that is expected to fail at startup, and waits for it to exit.
 fn run_refused(flags: &[&str]) -> Ended {
     let bind = loopback().to_string();
     program().args(["--bind", &bind, "--http", "127.0.0.1:0"]).args(flags).output().unwrap().into()
@@ -51,7 +51,7 @@ fn a_port_in_use_is_named_with_its_remedy() {
     assert_eq!(code, 1);
     let expected = format!("--bind {bind}:7946: cannot listen on TCP: ");
     assert!(log.contains(&expected) && log.contains("choose another --bind"), "{log}");
-    // A port that is in use by UDP alone is named, too.
+    // A port that is in use only for UDP is also reported.
     let udp = std::net::UdpSocket::bind((loopback(), 7946)).unwrap();
     let addr = udp.local_addr().unwrap();
     let output = program()
@@ -74,7 +74,8 @@ fn a_directory_that_may_not_be_written_to_is_named() {
     let binary = program().get_program().to_owned();
     let state = closed.join("state").display().to_string();
     let args = ["--bind", "127.0.0.1:0", "--http", "127.0.0.1:0", "--state-dir", &state];
-    // Root may write anywhere, and so becomes the user nobody, which may not enter root's directories and runs a copy.
+    // Root can write anywhere, so switch to the user `nobody`. That user cannot enter root's directories, so it runs a
+    // copy of the binary.
     let mut command = if rustix::process::geteuid().is_root() {
         let copy = dir.0.join("program");
         fs::copy(&binary, &copy).unwrap();
@@ -186,7 +187,7 @@ fn a_copied_state_directory_is_reported_by_both_and_the_copy_stops() {
         let listed = members["members"].as_array().unwrap();
         listed.iter().find(|member| member["name"] == "b").map(|member| member["addr"].clone())
     };
-    // The copy may have been heard of first: the original begins a later life once the copy has stopped.
+    // Peers may have seen the copy first; the original then starts a new generation once the copy has stopped.
     let is_there = |agent: &Agent| {
         let found = at(agent);
         if found == Some(original.clone().into()) { Ok(()) } else { Err(format!("b is at {found:?}")) }
@@ -195,7 +196,7 @@ fn a_copied_state_directory_is_reported_by_both_and_the_copy_stops() {
     within(bound, || is_there(&c));
 }
 
-/// An image of a host, and a volume that was copied: nobody misses the id of an agent that has voted for nothing.
+/// Covers host images and cloned volumes. An agent that has never voted can safely take a new node id.
 #[test]
 fn copies_of_a_directory_that_holds_no_vote_become_nodes_of_their_own() {
     let places = places(4);
@@ -213,7 +214,8 @@ fn copies_of_a_directory_that_holds_no_vote_become_nodes_of_their_own() {
         }
         place.start(&flags)
     };
-    // With the note of where the directory was, each is told at its start; without it, the two find each other.
+    // With `home.json`, which records the directory's location, a copy is detected at startup; without it, the two
+    // copies detect each other.
     let noted = copied(&places[1], &["node.json", "home.json"]);
     assert_ne!(id(&noted), before);
     let pair = [copied(&places[2], &["node.json"]), copied(&places[3], &["node.json"])];
@@ -230,14 +232,14 @@ fn copies_of_a_directory_that_holds_no_vote_become_nodes_of_their_own() {
     assert_eq!(ids.len(), 3);
 }
 
-/// An operator who has changed what a provider lists need not wait for its next turn.
+/// An operator who has changed a provider's addresses does not have to wait for the next poll.
 #[test]
 fn providers_are_asked_again_on_sighup() {
     let [a, ..] = trio(&[]);
     let asked =
         |field: &str| a.get("/v1/discovery").json()["providers"][0][field].as_str().unwrap().to_owned();
     let time = |text: &str| text.parse::<Timestamp>().unwrap();
-    // A settled agent asks a static list every 15 s at the soonest.
+    // A settled agent polls a static list at most every 15 s.
     let settled = || {
         let (answered, next) = (asked("answered"), asked("next"));
         let wait = time(&next).duration_since(time(&answered));

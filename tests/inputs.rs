@@ -1,4 +1,5 @@
-//! Files, flags and variables as people write them: each gives the clean result, or a short error that names the cause.
+//! Tests untidy files, flags and variables: each must give the same result as clean input, or a short error that names
+//! the cause.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 

@@ -17,19 +17,19 @@ use crate::{
 
 /// Seconds of killing in an ordinary test run.
 const SECONDS: u64 = 16;
-/// Length of a round, which founds a cluster anew, under kills from the first moment on.
+/// Duration of one round, which bootstraps a new cluster while agents are being killed.
 const ROUND: Duration = Duration::from_secs(4);
 /// Time to recover after the last kill.
 const RECOVERED: Duration = Duration::from_secs(30);
 
-/// An agent, and everything that it must not forget.
+/// An agent, and the state that it must retain across kills.
 struct Victim {
     agent: Agent,
     id: String,
     cluster: Option<String>,
-    /// Highest index of a report that it has acknowledged.
+    /// Highest configuration index that the agent has acknowledged.
     acknowledged: u64,
-    /// Highest ballot that it has promised: its round, and the node that began it.
+    /// Highest ballot that the agent has promised: the round and the proposer's node id.
     promised: (u64, String),
 }
 
@@ -41,7 +41,7 @@ impl Victim {
         Self { agent, id, cluster: None, acknowledged: 0, promised: (0, String::new()) }
     }
 
-    /// Checks that it knows everything that it knew before; returns its cluster.
+    /// Checks that the agent has lost no state, and returns its cluster id.
     fn check(&mut self) -> Option<String> {
         let said = self.agent.get("/v1/bootstrap").json();
         let cluster = said["cluster_id"].as_str().map(str::to_owned);
@@ -89,13 +89,13 @@ fn own_id(agent: &Agent) -> String {
     agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned()
 }
 
-/// The record on disk, which is JSON after a line with the checksum.
+/// Reads the agent's state file, which is a checksum line followed by JSON.
 fn record(agent: &Agent) -> Value {
     let text = fs::read_to_string(agent.dir.0.join("state/node.json")).unwrap();
     serde_json::from_str(text.split_once('\n').unwrap().1).unwrap()
 }
 
-/// Founds one cluster under kills; returns how many kills it took.
+/// Bootstraps one cluster while killing agents, and returns the number of kills.
 fn run_round(addrs: &[String], seeds: &str, rng: &mut StdRng) -> u32 {
     let names = ["a", "b", "c"];
     let mut victims: Vec<_> =

@@ -1,5 +1,5 @@
-//! Agents in processes of their own: start, crash, return, goodbye, pause. The bounds are what users may expect;
-//! `--no-capture` shows the figures.
+//! Tests real agent processes on loopback: start, crash, rejoin, leave and pause. The time limits are what users can
+//! expect; `--no-capture` shows the measured times.
 
 use std::time::Duration;
 
@@ -89,7 +89,7 @@ fn a_second_signal_aborts_the_goodbye() {
     // The first signal must have been caught, or the second would count as the first.
     within(SECOND, || b.log().contains("leaving the cluster").then_some(()).ok_or_else(|| b.log()));
     let begin = now();
-    // Those of the first moment are the same stop.
+    // Signals that immediately follow the first one count as the same stop request.
     within(SECOND, || {
         b.signal("INT");
         b.log().contains("stopped by a second signal").then_some(()).ok_or_else(|| b.log())

@@ -1,4 +1,4 @@
-//! The one integration crate: one link instead of one a file.
+//! The single integration test crate, which is linked once instead of once per file.
 #![expect(
     clippy::unwrap_used,
     clippy::panic,

@@ -12,12 +12,12 @@ use crate::{
 };
 
 const LISTED: usize = 10_000;
-/// Most addresses that one `--retry-join` takes.
+/// Maximum number of addresses in one `--retry-join`.
 const A_LIST: usize = 250;
-/// Most memory that may be resident; a quiet agent has 10 to 15 MB in a development build.
+/// Limit on resident memory. An idle agent uses 10 to 15 MB in a development build.
 const RSS_MB: u64 = 96;
 
-/// A configuration file with `LISTED` addresses of loopback, at all but one of which nothing listens.
+/// Returns a configuration that lists `LISTED` loopback addresses, only one of which has a listener.
 fn lists(real: &str) -> String {
     let mut addrs: Vec<_> = (0..LISTED - 1).map(|n| format!("{real}:{}", 20_000 + n)).collect();
     addrs.insert(LISTED / 2, format!("{real}:7946"));
@@ -37,7 +37,8 @@ fn ten_thousand_addresses_are_listed_and_the_one_that_is_there_is_found() {
     let bind = loopback().to_string();
     let flags = ["--node-name", "b", "--bind", &bind, "--bootstrap-expect", "2", "--config", &config];
     let b = Agent::launch(dir, &flags);
-    // 56 at once, and after each of these looks the decision looks at all of them: a busy machine takes half a minute.
+    // Addresses are dialled 56 at a time, and each batch makes the bootstrap decision rescan all of them. That takes
+    // half a minute on a busy machine.
     within(Duration::from_secs(60), || all_say([&a, &b], &[("a", "alive"), ("b", "alive")]));
     let joined = begin.elapsed();
     within(Duration::from_secs(20), || {
@@ -56,12 +57,12 @@ fn ten_thousand_addresses_are_listed_and_the_one_that_is_there_is_found() {
     );
     assert!(p99 < Duration::from_millis(500), "{p99:?}");
     assert!(rss_mb(&b) < RSS_MB, "{} MB", rss_mb(&b));
-    // A reader cannot use a sentence with ten thousand addresses.
+    // A message that lists ten thousand addresses would be unusable.
     assert!(said.body.len() < 4_096, "{}", said.body);
     assert!(b.log().lines().all(|line| line.len() < 16_384), "a line of the log is too long");
 }
 
-/// An address of a host that does not answer. 56 of them are dialled at once, for 1.5 s.
+/// Returns the address of an unresponsive host. The agent dials 56 of these at a time, for 1.5 s.
 fn silent(number: u16) -> SocketAddr {
     let [high, low] = number.to_be_bytes();
     ([192, 0, high, low], 7946).into()

@@ -41,18 +41,18 @@ const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3_600);
 /// Hours in 365 days.
 const YEAR: u64 = 8_760;
-/// Time after a fault until all agree. Slowest are members that must be dialled first: a node that is alone dials with
-/// backoff, and a stream is given up after three seconds only.
+/// Time within which members must agree after a fault. The slowest case is a member that must be dialled first: an
+/// isolated node dials with backoff, and a connection takes three seconds to time out.
 const LAN_AGREES: Duration = Duration::from_secs(20);
 const WAN_AGREES: Duration = Duration::from_secs(90);
 
-/// Size of the cluster of a seed: three to ten, in turn.
+/// Returns the cluster size for a random seed, cycling from three to ten.
 fn members(seed: u64) -> u64 {
     3 + seed % 8
 }
 
-/// Profile of the cluster of a seed: half live in several data centres, three in eight in one, one in eight on one host.
-/// An hour of the last takes five times as long to simulate as one of the first. Each size has its share of each.
+/// Returns the timing profile for a random seed: WAN for half, LAN for three in eight, local for one in eight. Local
+/// takes five times as long to simulate as WAN. Every cluster size gets every profile.
 fn timing(seed: u64) -> Timing {
     match (seed + seed / 8) % 8 {
         0 | 2 | 6 => Timing::LAN,
@@ -61,7 +61,7 @@ fn timing(seed: u64) -> Timing {
     }
 }
 
-/// One cluster and its life.
+/// One simulated cluster and the record of its run.
 struct Life {
     world: World,
     rng: StdRng,
@@ -74,7 +74,7 @@ struct Life {
 }
 
 impl Life {
-    /// A cluster that has been founded.
+    /// Creates and bootstraps a cluster.
     fn new(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut world = World::new(seed);
@@ -146,7 +146,7 @@ impl Life {
         }
     }
 
-    /// Ends these faults: what was cut, paused or stopped is whole and runs again.
+    /// Ends the given faults: heals partitions, and resumes or restarts processes.
     fn end(&mut self, faults: &[Fault]) {
         self.world.mend();
         self.world.network.loss = 0.0;
@@ -157,7 +157,7 @@ impl Life {
         }
         let leaving = |fault: &Fault| if let Fault::Leave(node) = fault { Some(*node) } else { None };
         let leaving: Vec<_> = faults.iter().filter_map(leaving).collect();
-        // A goodbye takes some seconds.
+        // A graceful leave takes a few seconds.
         let all_left = |world: &World| leaving.iter().all(|node| !world.runs(*node));
         if !all_left(&self.world) {
             self.world.run_until(10 * SECOND, all_left).expect("they leave");
@@ -170,7 +170,7 @@ impl Life {
         }
     }
 
-    /// Checks that all agree within the time, that this lasts, and that all have the quorum.
+    /// Checks that all members agree within the time limit, stay in agreement, and report quorum.
     fn check_together(&mut self) -> Result<(), String> {
         let (world, nodes) = (&mut self.world, &self.nodes);
         if world.run_until(self.agrees, |world| world.all_agree(nodes)).is_none() {
@@ -185,17 +185,17 @@ impl Life {
         without.map_or(Ok(()), |node| Err(silent(node)))
     }
 
-    /// Checks that nothing that was decided was taken back.
+    /// Checks that no bootstrap decision was reversed.
     fn check_decisions(&self) -> Result<(), String> {
         self.world.judge.violations.first().map_or(Ok(()), |violation| Err(violation.clone()))
     }
 
-    /// One counter of each of `nodes`, which counts since the start of its process.
+    /// Returns one counter for each of `nodes`. Counters start at zero with each process.
     fn counts(&self, nodes: &[Node], counter: impl Fn(Counters) -> u64) -> Vec<(Node, u64)> {
         nodes.iter().map(|node| (*node, counter(self.world.gossip(*node).counters()))).collect()
     }
 
-    /// Members that must notice nothing but that others are gone: the side of the majority, if there is one.
+    /// Returns the majority side, if any. The fault must not affect these members, except that they see others fail.
     fn undisturbed(&self, fault: &Fault) -> Vec<Node> {
         let faulty = fault.faulty();
         let (gone, healthy): (Vec<_>, Vec<_>) = self.nodes.iter().partition(|node| faulty.contains(node));
@@ -216,7 +216,7 @@ impl Life {
         sides.into_iter().find(is_majority).unwrap_or_default()
     }
 
-    /// Begins one fault, and ends it.
+    /// Injects one fault and then ends it.
     fn suffer(&mut self) -> Result<(), String> {
         let fault = self.pick();
         let lasts = Duration::from_millis(self.rng.random_range(100..40_000));
@@ -229,15 +229,15 @@ impl Life {
         let (renewed, stalled) = (renewals(self), stalls(self));
         self.begin(&fault);
         self.world.run_for(lasts);
-        // By then the members that are gone have been found out.
+        // By then the missing members have been detected.
         if lasts > 20 * SECOND && !matches!(fault, Fault::Loss(_)) {
             let silent = undisturbed.iter().find(|node| !self.world.quorum(**node).has_quorum());
             if let Some(node) = silent {
                 return Err(format!("n{node} has no quorum: {:?}", self.world.quorum(*node)));
             }
         }
-        // If a partition ends before its larger side has judged the smaller one, the smaller may have judged first, and the
-        // member that it called failed renews itself.
+        // If a partition heals before the larger side has declared the smaller one failed, the smaller side may have
+        // done so first, and the member that it declared failed renews its identity.
         let judged = undisturbed.iter().all(|node| {
             let gone = |of: &&Node| fault.faulty().contains(of) != fault.faulty().contains(node);
             self.nodes.iter().filter(gone).all(|of| self.world.status(*node, *of) == Some(Failed))
@@ -260,7 +260,8 @@ impl Life {
         let said = &self.world.history.changes[from..];
         self.tally.suspicions += said.iter().filter(|change| change.status == Suspect).count();
         self.tally.failures += said.iter().filter(|change| change.status == Failed).count();
-        // One side calls the other failed, and after a short partition the smaller side hears that of itself.
+        // Each side declares the other failed, and after a short partition the smaller side receives those declarations
+        // about itself.
         let beside = |node: Node| undisturbed.contains(&node);
         let wrong = said.iter().filter(|change| change.status == Failed).find(|change| {
             let Change { observer, subject, .. } = **change;
@@ -272,7 +273,7 @@ impl Life {
         self.check_decisions()
     }
 
-    /// Lets a while pass without faults, in which no member may be called failed.
+    /// Runs for a while without faults; no member may be declared failed.
     fn rest(&mut self) -> Result<(), String> {
         let from = self.world.history.changes.len();
         self.world.run_for(Duration::from_millis(self.rng.random_range(5_000..180_000)));
@@ -292,10 +293,10 @@ impl Life {
     }
 }
 
-/// A way for a cluster to live for some time.
+/// A function that runs a cluster for a given time.
 type Live = fn(&mut Life, Duration) -> Result<(), String>;
 
-/// Runs the life of one seed. The error is what went wrong, after everything that was done.
+/// Runs the cluster for one random seed. The error lists the injected faults, followed by what went wrong.
 fn run_life(seed: u64, live: Live, time: Duration) -> Result<Tally, String> {
     let lived = catch_unwind(AssertUnwindSafe(|| {
         let mut life = Life::new(seed);
@@ -309,7 +310,7 @@ fn run_life(seed: u64, live: Live, time: Duration) -> Result<Tally, String> {
         .map_err(|problem| format!("seed {seed}: {problem}"))
 }
 
-/// Runs the lives of all these seeds, on one thread for each core.
+/// Runs the clusters for all the given random seeds, with one thread per core.
 fn run_lives(seeds: Range<u64>, live: Live, time: Duration) -> Tally {
     let (next, end) = (AtomicU64::new(seeds.start), seeds.end);
     let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -346,7 +347,7 @@ fn run_lives(seeds: Range<u64>, live: Live, time: Duration) -> Tally {
     sum
 }
 
-/// The first seeds whose lives of an hour make a year together.
+/// Returns the first random seeds whose one-hour runs add up to a node-year.
 fn year() -> Range<u64> {
     let mut hours = 0;
     let enough = (0..).find(|seed| {

@@ -1,4 +1,4 @@
-//! Lines of the log that ask for an action: an operator who sees nothing but the line types what it says, and the outage ends.
+//! Tests actionable log messages: an operator who only follows the message's advice ends the outage.
 
 use std::{
     fs,
@@ -24,7 +24,7 @@ fn lines(agent: &Agent, event: &str) -> Vec<String> {
     agent.log().lines().filter(|line| line.contains(&mark)).map(str::to_owned).collect()
 }
 
-/// The only line with this event, once it is there.
+/// Waits for a log line with this event, asserts that there is only one, and returns it.
 #[track_caller]
 fn line(agent: &Agent, event: &str) -> String {
     let (lines, _) = within(BOUND, || match lines(agent, event) {
@@ -35,7 +35,7 @@ fn line(agent: &Agent, event: &str) -> String {
     lines[0].clone()
 }
 
-/// The hosts that the line says to see to.
+/// Returns the hosts named in the log line's suggested fix.
 fn hosts(line: &str) -> Vec<&str> {
     let remedies = [
         ("run `systemctl start chronik-agent` on ", ", and start the server there"),
@@ -65,7 +65,7 @@ fn a_lost_majority_is_one_line_and_ends_by_what_it_says() {
     });
     others.iter_mut().for_each(Agent::kill);
     let lost = line(watcher, "quorum-lost");
-    // Who hears nobody cannot tell whether the others are gone or it is cut off itself.
+    // An agent that cannot reach any peer cannot tell whether they have failed or it is cut off.
     let said =
         ["quorum is lost without node-2, node-3: 1 of 3", "this agent has no contact with node-2, node-3"];
     assert!(lost.contains("ERROR") && said.iter().any(|said| lost.contains(said)), "{lost}");
@@ -122,7 +122,7 @@ fn commands_are_given_each_event_of_their_kind_and_end_with_the_agent() {
     let failed = "the command of --on decision=echo … failed: exit status: 3: no such pager";
     within(BOUND, || if agent.log().contains(failed) { Ok(()) } else { Err(agent.log()) });
 
-    // In a pipe, each is one line of JSON.
+    // When piped, each event is one line of JSON.
     let mut monitor = program();
     monitor.args(["monitor", "--since", "1h", &agent.at()]).stdout(Stdio::piped());
     let mut monitor = monitor.spawn().unwrap();

@@ -1,4 +1,4 @@
-//! Pages for people: those that are made from tables in the code, which `UPDATE_PAGES=1` writes anew, and the links of all.
+//! Checks the generated documentation pages, which `UPDATE_PAGES=1` regenerates, and the links in all pages.
 
 use std::{
     collections::BTreeSet,
@@ -12,7 +12,7 @@ use chronik_agent::{bootstrap::Reason, choice::Choice as _, notice::NOTICES};
 
 use crate::running::Agent;
 
-/// Compares a page with its table, or writes it.
+/// Asserts that a page has the expected content. With `UPDATE_PAGES` set, writes it first.
 fn check(page: &str, expected: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
     if env::var_os("UPDATE_PAGES").is_some() {
@@ -35,7 +35,7 @@ fn the_page_of_reasons_is_the_table_of_reasons() {
     check("docs/reasons.md", &page);
 }
 
-/// The text literals of a call, from behind its opening bracket on.
+/// Returns the string literals in a call, given the text after its opening parenthesis.
 fn literals(call: &str) -> Vec<String> {
     let (mut found, mut depth, mut chars) = (Vec::new(), 1, call.chars());
     while let Some(char) = chars.next() {
@@ -62,7 +62,7 @@ fn literals(call: &str) -> Vec<String> {
     found
 }
 
-/// The texts that are logged as warnings and errors, each with its level.
+/// Collects the warning and error messages logged under `folder`, with their levels.
 fn logged(folder: &Path, found: &mut BTreeSet<(&'static str, String)>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
@@ -124,7 +124,7 @@ fn the_page_of_metrics_is_what_an_agent_shows() {
     check("docs/reference/metrics.md", &page);
 }
 
-/// All pages of the repository, by their paths.
+/// Returns the paths of all Markdown files in the repository.
 fn pages() -> Vec<PathBuf> {
     fn find(folder: &Path, pages: &mut Vec<PathBuf>) {
         for entry in fs::read_dir(folder).unwrap().map(Result::unwrap) {
@@ -143,13 +143,13 @@ fn pages() -> Vec<PathBuf> {
     pages
 }
 
-/// The targets of the links of a page that lead to other files, or to headings.
+/// Returns the targets of a page's links to other files or to headings.
 fn links(page: &str) -> impl Iterator<Item = &str> {
     let targets = page.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(target, _)| target);
     targets.filter(|target| !target.contains("://") && !target.contains("::") && !target.contains(' '))
 }
 
-/// The names under which GitHub and mdBook link to the headings of a page.
+/// Returns the anchors that GitHub and mdBook generate for a page's headings.
 fn headings(page: &str) -> BTreeSet<String> {
     let headings =
         page.lines().filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches('#').trim());

@@ -1,6 +1,6 @@
-//! Tests that need parts from outside this repository: etcd, NATS, ZooKeeper, name servers, an imitation of EC2, a tracer, a library that shifts
-//! the clock, and root. `cargo nextest run` leaves these tests out, so that it passes anywhere; `tests/run` installs the
-//! parts and runs them. A part that is missing is a failure that says how to get it.
+//! Tests with external dependencies: etcd, NATS, ZooKeeper, name servers, an EC2 mock, a tracer, a clock-shifting
+//! library, and root privileges. `cargo nextest run` skips them so that it passes anywhere; `tests/run` installs the
+//! dependencies and runs them. A missing dependency fails the test with instructions for installing it.
 
 mod contract;
 mod demo;

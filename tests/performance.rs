@@ -1,4 +1,4 @@
-//! The page on performance, against the raw results that it is made of.
+//! Checks the performance page against the raw results that it is generated from.
 
 #[path = "../benches/report/page.rs"]
 mod page;

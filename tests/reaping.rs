@@ -1,4 +1,4 @@
-//! Members that are away for long are taken off every view, for good.
+//! Tests that members that have long been failed or left are permanently removed from every member list.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use crate::{
 };
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Times of the test instead of a day.
+/// Reap timeouts for the test, in place of the default of one day.
 const FAILED: Duration = Duration::from_secs(60);
 const LEFT: Duration = Duration::from_secs(30);
 
-/// A world in which members are reaped after these times.
+/// Creates a simulation that uses the test's reap timeouts.
 fn world(seed: u64) -> World {
     let mut world = World::new(seed);
     (world.timing.reap_failed, world.timing.reap_left) = (FAILED, LEFT);
@@ -37,7 +37,7 @@ fn who_is_away_for_long_is_taken_off_every_view_and_nobody_brings_it_back() {
         let is_seen =
             |world: &World| world.all_say(others, left, Left) && world.all_say(others, failed, Failed);
         assert!(world.run_until(10 * SECOND, is_seen).is_some(), "seed {seed}");
-        // A host that joins now hears of both from the others, and for how long they have been away.
+        // A host that joins now learns of both members from its peers, including how long they have been gone.
         world.run_for(LEFT - 10 * SECOND);
         let late = world.add_host("chronik", vec![World::addr_of(others[0])]);
         world.start(late);
@@ -51,7 +51,7 @@ fn who_is_away_for_long_is_taken_off_every_view_and_nobody_brings_it_back() {
         assert!(world.all_say(&all, failed, Failed), "seed {seed}: it has its own time");
         let took = world.run_until(FAILED, |world| is_gone(world, &all, failed));
         assert!(took.is_some_and(|took| took < FAILED - LEFT + 10 * SECOND), "seed {seed}: {took:?}");
-        // Long enough for many comparisons of each with each.
+        // Long enough for many anti-entropy rounds between every pair.
         for _ in 0..600 {
             world.run_for(SECOND);
             assert!(is_gone(&world, &all, left) && is_gone(&world, &all, failed), "seed {seed}: one is back");

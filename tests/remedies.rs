@@ -1,5 +1,5 @@
-//! Every reason to wait ends by the remedy that it names: each is brought about with real agents, the remedy is taken from the
-//! message itself, carried out, and the state ends. A reason without a row fails the build.
+//! Tests that the suggested fix for each wait reason works. Each test provokes the reason with real agents, applies the
+//! fix from the message itself, and checks that the reason clears. Every reason must have a row in the table.
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
@@ -18,15 +18,15 @@ use crate::{
     server_stub::ServerStub,
 };
 
-/// The end of a reason.
+/// How a wait reason is resolved, and which test shows it.
 enum End {
-    /// By its remedy, as the test here shows whose name begins with the code.
+    /// Resolved by its suggested fix; tested in this file by the test whose name starts with the reason code.
     Remedy,
-    /// By its remedy, as the test of this name shows.
+    /// Resolved by its suggested fix; tested by the named test.
     Elsewhere(&'static str),
-    /// By itself: the remedy says that there is nothing to do.
+    /// Resolves automatically: the message says that there is nothing to do.
     Itself,
-    /// By starting, connecting or configuring what the remedy names; every test of a founding does so.
+    /// Resolved by starting, connecting or configuring what the message names, as every bootstrap test does.
     Start,
 }
 
@@ -108,7 +108,7 @@ fn each_reason_has_a_row_and_each_row_a_test() {
     }
 }
 
-/// The message of this reason, once the agent gives it.
+/// Waits until the agent reports the given reason, and returns its message.
 #[track_caller]
 fn message(agent: &Agent, code: &str) -> String {
     let reason = |answer: &Value| {
@@ -119,19 +119,19 @@ fn message(agent: &Agent, code: &str) -> String {
     reason(&answer).unwrap()["message"].as_str().unwrap().to_owned()
 }
 
-/// Waits until the decision is this one.
+/// Waits until the agent reports the given decision.
 #[track_caller]
 fn decided(agent: &Agent, decision: &str) -> Value {
     wait_until(agent, LOOK, |answer| answer["decision"] == decision)
 }
 
-/// Carries out the first command that a message names, with a value in the place of a word that stands for one.
+/// Runs the first command quoted in a message, optionally substituting a value for a placeholder.
 #[track_caller]
 fn carry_out(agent: &Agent, message: &str, given: Option<(&str, &str)>) {
     carry_out_the(agent, "", message, given);
 }
 
-/// Carries out the command of this name that a message names.
+/// Runs the command with the given name that is quoted in a message.
 #[track_caller]
 fn carry_out_the(agent: &Agent, name: &str, message: &str, given: Option<(&str, &str)>) {
     let (_, command) = message
@@ -161,7 +161,7 @@ fn report(agent: &Agent, cluster: &Value, index: u32, ordinals: &[u32]) -> (u16,
     (answer.status(), answer.json())
 }
 
-/// Three addresses of hosts that are gone, listed for ever, are three servers too many.
+/// Three seed addresses of dead hosts that stay listed count as three servers too many.
 #[test]
 fn too_many_servers_ends_once_the_dead_are_vouched_for() {
     let places = places(6);
@@ -181,7 +181,7 @@ fn too_many_servers_ends_once_the_dead_are_vouched_for() {
     agents.iter().for_each(|agent| _ = decided(agent, "bootstrap"));
 }
 
-/// The gate is strict, and one host that the provider lists is gone for good.
+/// The seed gate is strict, and one host that the provider lists is permanently gone.
 #[test]
 fn unheard_seeds_ends_once_the_dead_are_vouched_for() {
     let places = places(4);
@@ -221,7 +221,7 @@ fn fault_ends_by_a_reset() {
     decided(&again, "bootstrap");
 }
 
-/// A record of the version before, with a vote.
+/// The state file has the previous format and contains a vote.
 #[test]
 fn old_record_ends_by_a_reset() {
     let place = &places(1)[0];
@@ -239,7 +239,7 @@ fn old_record_ends_by_a_reset() {
     decided(&again, "bootstrap");
 }
 
-/// A directory with the record of an agent that has promised something.
+/// Creates a state directory for an agent that has made a Paxos promise.
 fn voter(place: &Place) {
     drop(place.start(&["--bootstrap-expect", "3"]));
     let path = place.dir.0.join("state/node.json");
@@ -254,27 +254,27 @@ fn voter(place: &Place) {
     fs::write(path, format!("{format} {sum}\n{json}\n")).unwrap();
 }
 
-/// Checks that these found together.
+/// Checks that the given agents bootstrap one cluster together.
 fn found(agents: &[&Agent]) {
     let founded: BTreeSet<String> =
         agents.iter().map(|agent| decided(agent, "bootstrap")["cluster_id"].to_string()).collect();
     assert_eq!(founded.len(), 1);
 }
 
-/// Resets an agent as a message says, and waits until it is there again under its new id.
+/// Resets an agent as the message advises, and waits until it is back with a new node id.
 fn start_over(agent: &Agent, message: &str) {
     let me = agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
     carry_out_the(agent, "bootstrap reset", message, None);
     within(Duration::from_secs(10), || another(agent, &me));
 }
 
-/// Checks that an agent is there under another id than this one.
+/// Checks that the agent is running with a node id other than `former`.
 pub(crate) fn another(agent: &Agent, former: &str) -> Result<(), String> {
     let ended = run(["info", &agent.at()]);
     if ended.code == 0 && !ended.out.contains(former) { Ok(()) } else { Err(format!("{ended:?}")) }
 }
 
-/// The copy may have given another vote, also when it is gone.
+/// The copy may have voted differently, even if it is now gone.
 #[test]
 fn key_was_copied_ends_by_a_reset() {
     let places = places(4);
@@ -289,7 +289,7 @@ fn key_was_copied_ends_by_a_reset() {
     copy.kill();
     wait_until(&agent, LOOK, |answer| answer["decision"] == "wait");
     let others = [places[2].start(&flags), places[3].start(&flags)];
-    // Three servers are there, and one of them votes no more.
+    // Three servers are alive, but one of them no longer votes.
     wait_until(&agent, "/v1/members", |answer| {
         let members = answer["members"].as_array().unwrap();
         members.iter().filter(|member| member["status"] == "alive").count() == 3
@@ -301,7 +301,7 @@ fn key_was_copied_ends_by_a_reset() {
     found(&[&agent, &others[0], &others[1]]);
 }
 
-/// Others remember a start of which the record that was put back does not know.
+/// Peers remember a later start than the restored state file records.
 #[test]
 fn record_rolled_back_ends_by_a_reset() {
     let places = places(3);
@@ -339,7 +339,7 @@ fn founder_moved_ends_by_an_override() {
         let members = answer["members"].as_array().unwrap();
         members.iter().filter(|member| member["status"] == "alive").count() == 3
     });
-    // Each names it, and without a group key each has to be told.
+    // Every agent's message gives the command, and without a gossip key it must be run on each.
     agents.iter().zip(&moved).for_each(|(agent, moved)| carry_out(agent, moved, None));
     for (at, agent) in agents.iter().enumerate() {
         attest(agent, &format!("s{at}"), None);
@@ -349,7 +349,7 @@ fn founder_moved_ends_by_an_override() {
     }
 }
 
-/// One of the founders that an operator has named is gone for good.
+/// One of the founders in an operator's override is permanently gone.
 #[test]
 fn override_pending_ends_by_an_override_of_those_that_live() {
     let places = places(3);
@@ -407,14 +407,14 @@ fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
     carry_out(&agents[1], &said, None);
     let at = agents[1].at();
     within(Duration::from_secs(30), || {
-        // The agent is away for a moment.
+        // The agent is briefly unavailable.
         let Ended { out, error, .. } = run(["bootstrap", &at, "--format", "json"]);
         if out.contains(r#""decision":"join""#) { Ok(()) } else { Err(out + &error) }
     });
     assert_eq!(exec("true").code, 0, "it joins as a new one");
 }
 
-/// Nobody counts any more: all were restored at once, and there is nothing newer.
+/// All servers were restored at once, so no newer data exists.
 #[test]
 fn server_state_old_ends_where_the_count_is_deleted() {
     let places = places(1);
@@ -485,7 +485,7 @@ fn claim_unconfirmed_ends_by_giving_the_cluster_up() {
     agents.iter().for_each(|agent| _ = decided(agent, "bootstrap"));
 }
 
-/// A claim of an agent that is gone for good; the other way out is to forget it.
+/// An agent that reported a cluster is permanently gone; the alternative fix is to forget that agent.
 #[test]
 fn claim_unconfirmed_ends_by_forgetting_who_made_it() {
     let places = places(4);
@@ -501,7 +501,7 @@ fn claim_unconfirmed_ends_by_forgetting_who_made_it() {
     reporter.kill();
     let said = message(&agents[0], "claim_unconfirmed");
     let named = said.split(' ').next().unwrap().to_owned();
-    // Its id, if it was gone before its metadata had come.
+    // The message shows its id if it failed before its metadata arrived.
     assert!(named == "node-4" || named.len() == 36, "{said}");
     carry_out_the(&agents[0], "forget", &said, Some(("NODE", &named)));
     agents.iter().for_each(|agent| _ = decided(agent, "bootstrap"));
@@ -575,7 +575,8 @@ fn voters_differ_ends_with_the_next_report() {
     quorum(true);
 }
 
-/// Two clusters of three, and one agent of neither. With a group key one word on one agent is enough.
+/// Starts two three-node clusters, and one agent that belongs to neither. With a gossip key, an operator command on one
+/// agent reaches all.
 fn two_clusters() -> (Vec<Place>, Vec<Agent>, [Value; 2]) {
     let places = places(7);
     let key = places[0].dir.group_key();
@@ -588,7 +589,7 @@ fn two_clusters() -> (Vec<Place>, Vec<Agent>, [Value; 2]) {
         halves.iter().flat_map(|half| half.iter().map(|place| start(place, &expect, &seeds(half)))).collect();
     let clusters = [0, 3].map(|at| decided(&agents[at], "bootstrap")["cluster_id"].clone());
     agents.iter().for_each(|agent| _ = decided(agent, "bootstrap"));
-    // Their servers are told, so that each goes on with its own.
+    // Fetch the decisions as the servers would, so that each agent commits to its own cluster.
     agents.iter().for_each(|agent| assert_eq!(agent.get("/v1/bootstrap").status(), 200));
     let both = format!("{},{}", places[0].gossip, places[3].gossip);
     agents.push(start(&places[6], &["--join-only"], &both));

@@ -1,4 +1,5 @@
-//! Harm that hosts, containers and neighbours did to other agents, done to ours: docs/reports.md lists the public reports.
+//! Reproduces problems that hosts, containers and networks have caused for other agents. docs/reports.md lists the
+//! public reports.
 
 use std::{
     fs,
@@ -18,7 +19,7 @@ use crate::{
 };
 
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Bytes of a packet of a stream that pass everywhere: the smallest IPv6 path less its headers.
+/// TCP segment size that fits every path: the minimum IPv6 MTU minus the headers.
 const SEGMENT: u32 = 1_220;
 
 fn gossip_port(addr: &str) -> SocketAddr {
@@ -40,7 +41,7 @@ fn streams_pass_where_large_packets_are_lost() {
 
 #[test]
 fn an_agent_that_can_reach_nobody_from_its_address_says_so() {
-    // TEST-NET-1: nothing of it is on this host.
+    // TEST-NET-1: this host has no address in it.
     let agent = start("n", &loopback().to_string(), &["--join", "192.0.2.7"]);
     within(PATIENCE, || {
         let log = agent.log();
@@ -108,7 +109,7 @@ fn an_address_that_is_not_there_yet_is_named_as_that() {
     let dir = Dir::new();
     let state = dir.0.join("state").display().to_string();
     let ended = run(["--bind", "192.0.2.9", "--http", "127.0.0.1:0", "--state-dir", &state]);
-    // Not 64: the unit starts it anew.
+    // Not exit code 64, so that the systemd unit restarts the agent.
     assert_eq!(ended.code, 1);
     assert!(ended.error.contains("this host has no such address"), "{}", ended.error);
 }
@@ -123,7 +124,7 @@ fn probes_of_the_gossip_port_leave_no_lines() {
     for said in [&b""[..], b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", &hello, b"\0\0\0\x04ping", b"\0"].repeat(20)
     {
         let mut stream = TcpStream::connect(gossip_port(&here)).unwrap();
-        // The agent may have had enough before the end.
+        // The agent may close the connection early.
         stream.write_all(said).ok();
         stream.shutdown(Shutdown::Write).ok();
         stream.read_to_end(&mut Vec::new()).ok();
@@ -150,7 +151,7 @@ fn an_address_that_another_cluster_has_taken_over_joins_nobody() {
     assert_eq!(statuses(&theirs).len(), 1);
 }
 
-/// Passes on streams and no datagrams, as a container does whose port is published without `/udp`.
+/// Forwards TCP but not UDP, like a container whose port is published without `/udp`.
 fn relay(from: &TcpListener, to: SocketAddr) {
     for mut outside in from.incoming().flatten() {
         let Ok(mut inside) = TcpStream::connect(to) else { continue };
@@ -178,7 +179,7 @@ fn a_member_whose_datagrams_are_not_published_stays_alive() {
     let outside = TcpListener::bind((loopback(), 7946)).unwrap();
     let published = outside.local_addr().unwrap().to_string();
     let inside = gossip_port(&addrs[1]);
-    // It ends with the process: the last stream may come at any time.
+    // The thread ends with the process, since a connection may arrive at any time.
     thread::spawn(move || relay(&outside, inside));
     let here = start("here", &addrs[0], &["--profile", "local"]);
     let boxed =
@@ -193,7 +194,7 @@ fn a_member_whose_datagrams_are_not_published_stays_alive() {
     assert!(!ever_said(&here, "boxed", "suspect") && !ever_said(&here, "boxed", "failed"));
 }
 
-/// Each row of the page names a test, here or beside the parts from outside, and no test is without its row.
+/// Each row of the page names a test in this file or in `tests/parts/reports.rs`, and each test has a row.
 #[test]
 fn each_report_on_the_page_has_its_test() {
     let read = |path: &str| fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();

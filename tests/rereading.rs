@@ -1,4 +1,4 @@
-//! Changes of the configuration while an agent runs: whole or not at all, each said in one line.
+//! Tests configuration reloads: they apply atomically, and each change is logged in one line.
 
 use std::{rc::Rc, time::Duration};
 
@@ -11,7 +11,7 @@ use crate::{
 
 const BOUND: Duration = Duration::from_secs(30);
 
-/// An agent by this file.
+/// Starts an agent with the given configuration file contents.
 fn start(file: &str) -> (Agent, Rc<Dir>) {
     let dir = Rc::new(Dir::new());
     dir.file("agent.toml", file);
@@ -28,7 +28,7 @@ fn line(agent: &Agent, text: &str) -> String {
     within(BOUND, find).0
 }
 
-/// The setting of this flag.
+/// Returns the agent's setting for the given flag.
 fn setting(agent: &Agent, flag: &str) -> Value {
     let shown = agent.get("/v1/config").json();
     let settings = shown["settings"].as_array().unwrap().clone();
@@ -52,7 +52,7 @@ fn a_hangup_takes_over_what_it_can_and_names_what_needs_a_restart() {
     assert!(line(&agent, "--tag is zone=b, and was zone=a").contains(" INFO "));
     let waits = line(&agent, "--profile stays lan until a restart, and is wan then: run `systemctl restart");
     assert!(waits.contains(" WARN "), "{waits}");
-    // The seed is asked at once, and the other sees what is announced now.
+    // The new seed is contacted immediately, and the other agent sees the updated metadata.
     within(BOUND, || {
         let members = other.get("/v1/members").json();
         let seen = members["members"].as_array().unwrap().iter().find(|member| member["name"] == "box");

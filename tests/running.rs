@@ -1,4 +1,4 @@
-//! The real program: its commands run to their end, and its agents, which are asked over HTTP.
+//! Runs the real binary: one-off commands, and agents that tests query over HTTP.
 
 use std::{
     ffi::OsStr,
@@ -20,7 +20,7 @@ use crate::awaiting::within;
 /// Time for one step of an agent on loopback, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A directory that is removed with the test.
+/// A temporary directory that is removed when dropped.
 pub(crate) struct Dir(pub(crate) PathBuf);
 
 impl Dir {
@@ -38,14 +38,14 @@ impl Dir {
         path.display().to_string()
     }
 
-    /// A file that only its owner may read.
+    /// Writes a file that only its owner can read.
     pub(crate) fn private(&self, name: &str, text: &str) -> String {
         let path = self.file(name, text);
         fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
         path
     }
 
-    /// A new group key in a file.
+    /// Writes a new gossip key to a file.
     pub(crate) fn group_key(&self) -> String {
         self.private("key", &run(["keygen"]).out)
     }
@@ -57,12 +57,12 @@ impl Drop for Dir {
     }
 }
 
-/// The program, without variables of the environment that it would read.
+/// Returns a command for the binary, with the agent's environment variables cleared.
 pub(crate) fn program() -> Command {
     program_by(&[])
 }
 
-/// The program, run by a wrapper that ends in executing it.
+/// Returns a command that runs the binary through a wrapper, which must exec it.
 pub(crate) fn program_by(wrapper: &[String]) -> Command {
     let ours = env!("CARGO_BIN_EXE_chronik-agent");
     let mut command = match wrapper {
@@ -81,7 +81,7 @@ pub(crate) fn program_by(wrapper: &[String]) -> Command {
     command
 }
 
-/// The end of a command: its exit code, and what it wrote.
+/// The result of a command: its exit code and output.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Ended {
     pub(crate) code: i32,
@@ -92,12 +92,12 @@ pub(crate) struct Ended {
 }
 
 impl Ended {
-    /// An end with success and nothing on standard error.
+    /// Returns a successful result with empty standard error.
     pub(crate) fn succeeded(out: impl Into<String>) -> Self {
         Self { code: 0, out: out.into(), error: String::new() }
     }
 
-    /// An end with nothing on standard output.
+    /// Returns a failed result with empty standard output.
     pub(crate) fn failed(code: i32, error: impl Into<String>) -> Self {
         Self { code, out: String::new(), error: error.into() }
     }
@@ -110,7 +110,7 @@ impl From<Output> for Ended {
     }
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub(crate) fn run<S: AsRef<OsStr>>(args: impl IntoIterator<Item = S>) -> Ended {
     program().args(args).stdin(Stdio::null()).output().unwrap().into()
 }
@@ -125,7 +125,7 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    /// Starts an agent on free ports of loopback.
+    /// Starts an agent on free loopback ports.
     pub(crate) fn start(flags: &[&str]) -> Self {
         let own = ["--bind", "127.0.0.1:0", "--node-name", "box"];
         Self::launch(Dir::new(), &[&own, flags].concat())
@@ -136,7 +136,8 @@ impl Agent {
         Self::launch_by(&[], dir, flags)
     }
 
-    /// Starts an agent by a wrapper that ends in executing it, as `env` and `unshare` do; `DIR` is replaced in it, too.
+    /// Starts an agent through a wrapper that execs it, such as `env` or `unshare`. `DIR` is also replaced in the
+    /// wrapper.
     pub(crate) fn launch_by(wrapper: &[&str], dir: impl Into<Rc<Dir>>, flags: &[&str]) -> Self {
         let dir = dir.into();
         let place = dir.0.to_str().unwrap();
@@ -171,7 +172,7 @@ impl Agent {
         log_in(&self.dir)
     }
 
-    /// The flag that makes a command ask this agent.
+    /// Returns the `--http` flag that points a command at this agent.
     pub(crate) fn at(&self) -> String {
         format!("--http={}", self.http)
     }
@@ -227,13 +228,13 @@ fn spawn(dir: &Dir, wrapper: &[String], args: &[String]) -> (Child, SocketAddr) 
     let before = log_in(dir).len();
     let log = fs::OpenOptions::new().create(true).append(true).open(dir.0.join("log")).unwrap();
     let mut command = program_by(wrapper);
-    // A flag wins over it.
+    // A flag overrides this.
     command.env("CHRONIK_AGENT_LOG_LEVEL", "info,chronik_agent::members=debug");
     let mut child = command.args(args).stdin(Stdio::null()).stderr(log).spawn().unwrap();
     let (http, _) = within(PATIENCE, || {
         let ended = child.try_wait().unwrap();
         let log = log_in(dir).split_off(before);
-        // As text or as JSON.
+        // The log may be text or JSON.
         let lines = log.rsplit_once('\n').map_or("", |(lines, _)| lines);
         let addr = ["at=http://127.", "\"at\":\"http://127."]
             .iter()
@@ -274,7 +275,7 @@ fn exchange(stream: &mut (impl Read + Write), head: &str, body: &str) -> Respons
     Response { head: head.to_owned(), body: body.to_owned() }
 }
 
-/// An answer as it came.
+/// A raw HTTP response.
 pub(crate) struct Response {
     head: String,
     pub(crate) body: String,
@@ -294,7 +295,7 @@ impl Response {
         serde_json::from_str(&self.body).unwrap()
     }
 
-    /// The status and the detail of a problem document, whose shape is checked.
+    /// Checks that the body is a well-formed problem document, and returns its status and detail.
     pub(crate) fn problem(&self) -> (u16, String) {
         assert_eq!(self.header("content-type"), "application/problem+json");
         let document = self.json();

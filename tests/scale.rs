@@ -14,10 +14,10 @@ use crate::{
 };
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Bytes that may be sent for each member that each node learns of; an entry of a state takes some 125.
+/// Limit on the bytes sent per member that a node learns of. One entry in a state exchange takes about 125.
 const MOST_BYTES: u64 = 720;
 
-/// Prints a time, in simulated seconds, and the cost so far: what each member has sent, seconds of one processor, and the peak of memory.
+/// Prints a simulated duration and the cost so far: bytes sent per member, CPU seconds and peak memory.
 fn print_result(scenario: &str, count: usize, seed: u64, took: Duration, world: &World) {
     let seconds = (took.as_secs_f64() * 1_000.0).round() / 1_000.0;
     let Cost { cpu_s, peak_mb } = cost();
@@ -63,9 +63,9 @@ fn join(count: usize, seed: u64) -> (World, Vec<Node>, Duration) {
     print_result("join", count, seed, took, &world);
     let each = world.traffic.bytes / (count * count) as u64;
     eprintln!("{each} bytes sent for each member that each has learnt of");
-    // Before lives were signed, which takes 104 bytes of each record, two hundred clusters of a hundred took at most 541, larger
-    // ones fewer. When whole states were exchanged for want of
-    // metadata, a hundred took 809, and larger ones more.
+    // Without the signature, which adds 104 bytes to each record, 200 clusters of 100 nodes used at most 541 bytes, and
+    // larger ones fewer. Exchanging full state to fetch missing metadata took 809 for 100 nodes, and more for larger
+    // clusters.
     assert!(count < 100 || each <= MOST_BYTES, "{count} nodes, seed {seed}: {each} bytes");
     (world, nodes, took)
 }
@@ -94,8 +94,8 @@ fn is_quiet(world: &World, nodes: &[Node]) -> bool {
     nodes.iter().all(|node| world.gossip(*node).backlog() == Backlog::default())
 }
 
-/// Lets a quiet cluster rest, asserts that it stays quiet, and prints what a member sends at the end: payloads, without the headers of
-/// the network. Clusters of more than two thousand rest for a short while only, since each second of them takes long.
+/// Leaves a settled cluster idle, asserts that no rumours restart, and prints each member's final send rate (payload
+/// only). Clusters of over 2,000 nodes idle only briefly, because they are slow to simulate.
 fn rest(world: &mut World, nodes: &[Node], count: usize, seed: u64, scenario: &str) {
     world.run_for(if count <= 2_000 { 27 * SECOND } else { SECOND });
     let (sent, lasts) = (world.traffic.bytes, 3 * SECOND);
@@ -132,8 +132,9 @@ fn a_hundred_join_and_lose_one() {
     join_and_lose_one(100, 2, 5 * SECOND, 5 * SECOND);
 }
 
-/// Ten of a hundred fall silent at once: three accusers of each confirm its suspicion, and that spreads soon. Without a
-/// bound on the accusers that are passed on it took 160,000 bytes a node, and went on for two seconds after all knew.
+/// Ten of a hundred nodes fail at once. Three confirmations of each suspicion are enough, and they spread quickly.
+/// Without a limit on forwarded confirmations this takes 160,000 bytes per node, and traffic continues for two seconds
+/// after all nodes know.
 #[test]
 fn enough_accusers_are_passed_on_and_no_more() {
     let (mut world, nodes, _) = join(100, 0);
@@ -152,7 +153,7 @@ fn enough_accusers_are_passed_on_and_no_more() {
     assert!(quiet < 5 * SECOND && each < 60_000, "quiet after {quiet:?}, {each} bytes a node");
 }
 
-/// When many join at once, most metadata comes by stream; as a rumour it is no news after that.
+/// When many nodes join at once, most metadata arrives over TCP, and need not be gossiped again.
 #[test]
 fn metadata_that_streams_have_brought_is_not_passed_on() {
     let (mut world, nodes, _) = join(300, 4);

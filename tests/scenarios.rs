@@ -1,4 +1,4 @@
-//! Every scenario that the product must handle, by its name, with whole agents in the simulated world.
+//! Runs each scenario that the product must handle, with complete agents in the simulator.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ pub(crate) mod parting;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The cluster that this server was told of.
+/// Returns the cluster in this node's bootstrap decision.
 fn group(world: &World, node: Node) -> &Group {
     let group = match world.decision(node) {
         Decision::Bootstrap(group) | Decision::Resume(group) | Decision::Join(group) => Some(group),
@@ -26,21 +26,21 @@ fn all_told(world: &World, nodes: &[Node], word: &str) -> bool {
     nodes.iter().all(|node| world.word(*node) == word)
 }
 
-/// Asserts that at most one cluster was founded, and nothing taken back.
+/// Asserts that at most one cluster was bootstrapped and that no decision was reversed.
 fn assert_sound(world: &World) {
     assert_eq!(world.judge.violations, [""; 0], "\n{}", world.describe());
 }
 
-/// The servers beside the agents.
+/// How the agents' local servers behave.
 #[derive(Clone, Copy, PartialEq)]
 enum Servers {
-    /// They send heartbeats, and report that the group exists.
+    /// The servers send heartbeats, and report that the cluster exists.
     Attached,
-    /// None ever sends anything.
+    /// The servers never send anything.
     Silent,
 }
 
-/// Agents that have founded a cluster; if their servers are attached, the group exists.
+/// Returns agents that have bootstrapped a cluster. With attached servers, the cluster is also established.
 fn founded(seed: u64, count: usize, expect: u16, servers: Servers) -> (World, Vec<Node>) {
     let mut world = World::new(seed);
     let nodes = world.add_servers(count, expect);

@@ -1,5 +1,4 @@
-//! Every secret that an agent can be given, and everything that it can be made to say: no secret is in any of it, at any
-//! level of the log.
+//! Gives an agent every kind of secret, and checks that none appears in any output, at any log level.
 
 use std::{
     fs::{self, Permissions},
@@ -23,7 +22,7 @@ const SESSION: &str = "sessionSESSIONsessionSESSION1234567";
 const FILE_ID: &str = "AKIAFILEFILEFILEFIL1";
 const FILE_KEY: &str = "fileSECRETfileSECRETfileSECRETfile123456";
 const FILE_SESSION: &str = "fileSESSIONfileSESSIONfileSESSION12";
-/// All secrets. None is a part of another, or of a word that is said anyway.
+/// All test secrets. None is a substring of another, or of normal output.
 const SECRETS: [(&str, &str); 8] = [
     ("the token", TOKEN),
     ("a wrong token that a client guessed", GUESS),
@@ -52,7 +51,7 @@ const PATHS: [&str; 14] = [
     "/v1/nothing",
 ];
 
-/// Starts an imitation of EC2 that refuses every key.
+/// Starts a mock EC2 endpoint that rejects all credentials.
 fn refusing() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();

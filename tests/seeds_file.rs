@@ -1,4 +1,4 @@
-//! `provider=file`: an agent that a new file lists is found by those that run.
+//! Tests `provider=file`: running agents discover an agent that is added to the file.
 
 use std::{fs, time::Duration};
 

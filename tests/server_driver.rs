@@ -1,4 +1,4 @@
-//! The driver beside a server that does not do as it should: it changes nothing, and says what to do.
+//! Tests the server driver against a misbehaving server: it must change nothing, and report how to fix the problem.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, thread, time::Duration};
 
@@ -12,12 +12,12 @@ use crate::{
     server_stub::{GROUP, ServerStub, ok},
 };
 
-/// The cluster of the imitation, as agents adopt it.
+/// Returns the cluster id under which agents adopt the stub's cluster.
 pub(crate) fn adopted() -> String {
     ClusterId::adopted_group(&"chronik".parse().unwrap(), "etcd", GROUP).to_string()
 }
 
-/// The address of the server beside the agent at this place, for other members.
+/// Returns the peer address of the local server at `place`.
 pub(crate) fn peer(place: &Place) -> String {
     place.gossip.replace("7946", "2380")
 }
@@ -39,7 +39,7 @@ fn whatever_a_server_answers_wrongly_changes_nothing_and_is_said_with_a_remedy()
     let troubles = |wanted: &str| {
         wait_until(&agent, "/v1/self", |answer| answer["driver"]["troubles"].to_string().contains(wanted))
     };
-    // Before anybody has said which cluster it is.
+    // The cluster has not been adopted yet.
     wait_until(&agent, "/v1/self", |answer| answer["driver"]["answers"] == true);
     assert_eq!(agent.get(LOOK).json()["cluster_id"], Value::Null, "nothing is adopted by itself");
     adopt(&agent, 1, std::slice::from_ref(&own));
@@ -125,13 +125,13 @@ fn a_cluster_that_is_older_than_its_agents_is_adopted_under_its_servers_own_name
         answer["members"].as_array().is_some_and(|all| all.len() == 2)
     });
     assert_eq!(run(["bootstrap", "adopt", &agents[0].at(), "--yes"]).code, 0);
-    // The driver reports on: the list has an index of its own.
+    // The driver keeps reporting: the member list has its own index.
     let answer = wait_until(&agents[1], LOOK, |answer| answer["config_index"] == 7);
     assert_eq!(answer["cluster_id"], json!(adopted()));
     assert_eq!(answer["voters"].as_array().map(Vec::len), Some(2));
 }
 
-/// A program of the user's own beside a server, and the agent that runs it.
+/// Starts an agent whose `members` hook runs `script`. Also returns the server's peer address.
 fn hooked(script: &str) -> (Agent, String) {
     let place = &places(1)[0];
     let own = peer(place);
@@ -154,7 +154,7 @@ fn write_hook(hooks: &Path, name: &str, script: &str) {
 fn programs_of_the_user_report_any_server() {
     let list =
         r#"{"member": "m1", "leader": "m1", "index": 9, "members": [{"member": "m1", "address": "OWN"}]}"#;
-    // It answers only if it was told what its agent announces.
+    // The hook answers only if its input contains the agent's advertised endpoint.
     let (agent, own) = hooked("exit 1");
     wait_until(&agent, LOOK, |answer| answer["decision"] == "bootstrap");
     let script = format!("grep -q '\"raft\":\"OWN\"' && echo '{list}'").replace("OWN", &own);
@@ -162,7 +162,7 @@ fn programs_of_the_user_report_any_server() {
     let answer = wait_until(&agent, LOOK, |answer| answer["established"] == true);
     assert_eq!((&answer["decision"], &answer["config_index"]), (&json!("resume"), &json!(9)));
     assert_eq!(answer["voters"][0]["endpoints"], json!({"raft": own}));
-    // The picture of the server follows the report of it.
+    // The driver's status is published after its report.
     wait_until(&agent, "/v1/self", |answer| {
         let driver = &answer["driver"];
         (&driver["leader"]["name"], &driver["troubles"]) == (&json!("node-1"), &json!([]))
@@ -177,7 +177,7 @@ fn a_follower_that_has_missed_a_change_is_told_of() {
         let member =
             |(number, address): (usize, &&str)| json!({"member": format!("m{number}"), "address": address});
         let members: Vec<Value> = (1..).zip(members).map(member).collect();
-        // A list without an index is no older than another one by its own word.
+        // A member list without an index cannot be ordered against another list.
         let list = json!({"member": format!("m{}", at + 1), "leader": "m1", "members": members});
         write_hook(&places[at].dir.0, "members", &format!("echo '{list}'"));
     };
@@ -209,7 +209,7 @@ fn a_follower_that_has_missed_a_change_is_told_of() {
     wait_until(&agents[1], LOOK, is_well);
 }
 
-/// A server of any make, by three programs: its list is a file, and each of its members has a number.
+/// Three hooks that imitate a server with numbered members, whose member list is a file.
 const NUMBERED: [(&str, &str); 3] = [
     (
         "members",
@@ -242,7 +242,8 @@ fn a_newcomer_is_given_a_number_by_its_admission() {
     let at = other.at();
     let server =
         thread::spawn(move || run(["exec", &at, "--attest", &data, "--", "echo", "{{ me.ordinal }}"]));
-    // One voter alone waits for this word, and it for a server that waits. What is started here is none that would vote in the end.
+    // A single voter needs an explicit `voters add`, which in turn needs a waiting server. The server started here
+    // never becomes a voter, so the command times out.
     within(Duration::from_secs(20), || {
         let ended = run(["voters", "add", "node-2", "--yes", "--timeout", "1s", &agent.at()]);
         if ended.code == 3 { Ok(()) } else { Err(format!("{ended:?}")) }
@@ -267,13 +268,13 @@ fn a_program_that_hangs_floods_or_fails_changes_nothing_and_leaves_nothing_runni
     troubles("answered with more than 4096 bytes");
     write_hook(&hooks, "members", "echo '{}'");
     troubles("gave no usable reply (missing field `member`");
-    // It hangs, and so does its child, whose number it leaves behind.
+    // The hook hangs, as does its child, whose pid it writes to a file.
     write_hook(&hooks, "members", "sleep 1000 & echo $! >$(dirname $0)/child; wait");
     troubles("gave no answer within 3 s");
     let child = fs::read_to_string(hooks.join("child")).unwrap();
     let state = format!("/proc/{}/stat", child.trim());
     within(Duration::from_secs(10), || match fs::read_to_string(&state) {
-        // Dead, and not yet collected by whoever inherited it.
+        // A zombie is dead, but not yet reaped by its new parent.
         Ok(stat) if !stat.contains(") Z ") => Err(stat),
         _ => Ok(()),
     });

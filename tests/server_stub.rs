@@ -12,12 +12,12 @@ use serde_json::{Value, json};
 
 use crate::running::Dir;
 
-/// The group that the imitation is of, as the agents write it.
+/// The stub's etcd cluster id, in the agents' notation.
 pub(crate) const GROUP: &str = "2a";
 const STATUS: &str = "v3-maintenance-status";
 const LIST: &str = "v3-cluster-member-list";
 
-/// A server on loopback. A question for which there is no file gets no answer.
+/// A stub server on loopback. A request without a response file gets no response.
 pub(crate) struct ServerStub {
     dir: Dir,
     pub(crate) url: String,
@@ -38,12 +38,12 @@ impl ServerStub {
         Self { dir, url }
     }
 
-    /// The flag of the agent beside it.
+    /// Returns the `--server` value that points at this stub.
     pub(crate) fn flag(&self) -> String {
         format!("etcd={}", self.url)
     }
 
-    /// Answers from now on that these members with these addresses, of which the first is itself, are led by the first.
+    /// Makes the stub report members with the given addresses. The first is the stub itself, and is the leader.
     pub(crate) fn list(&self, index: u32, members: &[&str]) {
         let header = json!({"cluster_id": "42", "member_id": "1"});
         let listed: Vec<Value> = (1..)
@@ -55,24 +55,24 @@ impl ServerStub {
         self.raw(STATUS, &ok(&status.to_string()));
     }
 
-    /// Answers the first question like this from now on.
+    /// Sets the raw response to the status request.
     pub(crate) fn answer(&self, response: &str) {
         self.raw(STATUS, response);
     }
 
-    /// Gives no answer any more.
+    /// Makes the stub stop responding.
     pub(crate) fn fall_silent(&self) {
         fs::remove_file(self.dir.0.join(STATUS)).unwrap();
     }
 
     fn raw(&self, file: &str, response: &str) {
-        // At once, for whoever reads it.
+        // Replace the file atomically.
         let new = self.dir.file("new", response);
         fs::rename(new, self.dir.0.join(file)).unwrap();
     }
 }
 
-/// A response with this body.
+/// Returns a 200 response with the given body.
 pub(crate) fn ok(body: &str) -> String {
     format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }

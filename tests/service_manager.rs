@@ -1,4 +1,4 @@
-//! The notifications to systemd, received at the socket at which it would listen.
+//! Tests the notifications that the agent sends to systemd's notify socket.
 
 use std::{os::unix::net::UnixDatagram, process::Stdio, time::Duration};
 
@@ -30,7 +30,7 @@ fn systemd_hears_ready_then_signs_of_life_then_stopping() {
     assert_eq!(receive(), "READY=1\nWATCHDOG=1\n");
     assert_eq!(receive(), "WATCHDOG=1\n");
     std::process::Command::new("kill").arg(child.id().to_string()).status().unwrap();
-    // A sign of life may have been sent before the signal came.
+    // A watchdog keep-alive may have been sent before the signal arrived.
     let last = std::iter::repeat_with(receive).find(|heard| heard != "WATCHDOG=1\n");
     assert_eq!(last.as_deref(), Some("STOPPING=1\nWATCHDOG=1\n"));
     assert!(child.wait().unwrap().success());

@@ -1,5 +1,5 @@
-//! A cluster of five besieged by the worst of every kind at once, for a time: what that costs the agents, beside the bounds that
-//! hold for it. `cargo bench --bench siege` does it for a minute; a short one is a test.
+//! Runs every kind of attack at once against a five-agent cluster, and compares the agents' resource use with its
+//! limits. `cargo bench --bench siege` runs for a minute; the test is a short version.
 
 #[path = "siege/attacks.rs"]
 mod attacks;
@@ -29,23 +29,23 @@ use crate::{
     running::{Agent, Dir},
 };
 
-/// The group's key, where there is one.
+/// The gossip key, for runs that use one.
 const KEY: [u8; 32] = *b"the key of five besieged agents.";
 /// Number of agents.
 pub(crate) const AGENTS: usize = 5;
 
-/// Arming of the cluster.
+/// Whether the cluster has a gossip key, and whether the attackers know it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keys {
-    /// Anybody who reaches its port may speak.
+    /// No gossip key: any host that reaches the port can take part.
     None,
-    /// The attackers have none.
+    /// The cluster has a gossip key that the attackers do not know.
     Set,
-    /// The attackers have it.
+    /// The attackers know the gossip key.
     Stolen,
 }
 
-/// One figure beside its bound.
+/// One measurement and its limit.
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) name: &'static str,
@@ -68,7 +68,7 @@ impl fmt::Display for Row {
     }
 }
 
-/// Things that are seen while the siege lasts.
+/// Observations made during the attack.
 #[derive(Default)]
 struct Seen {
     millis: Vec<f64>,
@@ -79,7 +79,7 @@ struct Seen {
     failed: usize,
 }
 
-/// Besieges a cluster for some time, and says what it cost.
+/// Attacks a cluster for the given time, and returns the measurements.
 pub(crate) fn besiege(seconds: u64, keys: Keys) -> Vec<Row> {
     let dir = Dir::new();
     let agents = cluster(&dir.private("keys", &Key::new(KEY.into()).to_text()), keys);
@@ -106,7 +106,7 @@ pub(crate) fn besiege(seconds: u64, keys: Keys) -> Vec<Row> {
         scope.spawn(|| attacks::slow_readers(first));
         watch(&agents, until)
     });
-    // A verdict that fell meanwhile is in a log, though it may have been seen by nobody.
+    // The logs also show failure declarations that polling may have missed.
     let names: Vec<_> = (0..AGENTS).map(|number| format!("name=n{number} ")).collect();
     let is_verdict =
         |line: &str| line.contains(" status=failed") && names.iter().any(|name| line.contains(name));
@@ -151,7 +151,7 @@ fn cluster(key_file: &str, keys: Keys) -> Vec<Agent> {
     agents
 }
 
-/// Looks at the agents until the time is over.
+/// Monitors the agents until the deadline.
 fn watch(agents: &[Agent], until: Instant) -> Seen {
     let mut seen = Seen::default();
     while now() < until {
@@ -193,7 +193,7 @@ fn within_reach(agent: &Agent) -> bool {
     false
 }
 
-/// Counts what arrives at the address of a third party.
+/// Counts the bytes that arrive at a third party's address.
 fn count_bytes(socket: &UdpSocket, ended: &AtomicBool) -> u64 {
     let (mut bytes, mut buffer) = (0, [0; 2048]);
     while !ended.load(Ordering::Relaxed) {

@@ -1,6 +1,6 @@
-//! A simulated network and clock around the shipped core: latency, loss, partitions, crashes, restarts, pauses. A host
-//! runs the gossip half alone, or the whole machine with its founding, its disk and its server. One seed always gives the
-//! same run, to the byte.
+//! Simulates the network and clock around the production core: latency, loss, partitions, crashes, restarts and pauses.
+//! A host runs either gossip alone, or the full state machine with bootstrap, a disk and a server. A random seed always
+//! produces the same run, byte for byte.
 
 mod alike;
 pub(crate) mod bare;
@@ -43,7 +43,7 @@ use self::{
 };
 use crate::awaiting;
 
-/// Datagrams that a socket of a paused process holds: 212 KB of the smallest.
+/// Number of datagrams that a paused process's socket buffers: 212 KB of minimum-size datagrams.
 const SOCKET_BUFFER: usize = 280;
 
 /// A host, by its number in the world.
@@ -56,11 +56,11 @@ struct Host {
     cluster: ClusterName,
     seeds: Vec<SocketAddr>,
     disk: Option<NodeRecord>,
-    /// Flags of the founding; `None` if the gossip half runs alone.
+    /// Bootstrap settings; `None` if the host runs only gossip.
     plan: Option<Plan>,
-    /// The server beside the agent, if it sends heartbeats.
+    /// The local server, if it sends heartbeats.
     server: Option<Server>,
-    /// Lead of its wall clock over the world's.
+    /// Offset of the host's wall clock from the simulation's.
     skew_ms: i64,
     process: Option<Process>,
     /// Number of the current process, counted over restarts.
@@ -71,13 +71,14 @@ struct Host {
     blocked: Option<Blocked>,
     /// Version of the member list that the history has last taken in.
     seen_index: u64,
-    /// Version of the founding and the quorum that the judge has last looked at.
+    /// Version of the bootstrap and quorum state that the invariant checker last examined.
     decided_index: u64,
-    /// Time of its next wake-up; later ones that are still queued are void.
+    /// Time of the host's next wake-up. Later wake-ups still in the queue are ignored.
     alarm: Option<Instant>,
     /// Time at which it last did anything.
     awake_at: Option<Instant>,
-    /// Set once it has sent something that is not on its disk: it crashes at the end of the turn. For the mutant only.
+    /// Set once the host has sent something that it has not persisted; it then crashes at the end of the turn. Only
+    /// used for that injected bug.
     doomed: bool,
 }
 
@@ -88,24 +89,24 @@ pub(crate) struct World {
     /// Wall clock at `start`, in milliseconds since 1970.
     pub(crate) unix_ms: u64,
     pub(crate) timing: Timing,
-    /// Keys of the processes that start from now on.
+    /// Gossip keys for processes started from now on.
     pub(crate) keyring: Option<Keyring>,
     /// If set, processes that start from now on are the SWIM engine alone.
     pub(crate) bare: Option<foca::Config>,
     pub(crate) network: Network,
-    /// Failures of the disks.
+    /// Disk fault settings.
     pub(crate) disk: Disk,
     hosts: Vec<Host>,
     by_addr: BTreeMap<SocketAddr, Node>,
     queue: Queue,
     rng: StdRng,
-    /// Everything that the hosts have shown to their readers.
+    /// History of the membership changes that the hosts have published.
     pub(crate) history: History,
     /// Everything sent, in order, as a running hash.
     pub(crate) log: Log,
     /// Counts of what was sent.
     pub(crate) traffic: Traffic,
-    /// Watches for what must never happen.
+    /// Checker for the safety invariants.
     pub(crate) judge: Judge,
 }
 
@@ -166,7 +167,7 @@ impl World {
         node
     }
 
-    /// Adds an address at which a host is reached and which it does not know.
+    /// Adds an address that reaches a host, but that the host does not know as its own.
     pub(crate) fn add_alias(&mut self, node: Node, addr: SocketAddr) {
         self.by_addr.insert(addr, node);
     }
@@ -288,7 +289,7 @@ impl World {
             process.handle_timeout(now);
             return self.drain(node);
         }
-        // The timer for which it was woken has been put off.
+        // The timer that caused this wake-up has been postponed.
         let due = process.poll_timeout(now);
         self.set_alarm(node, due);
     }
@@ -302,7 +303,7 @@ impl World {
         }
     }
 
-    /// Ends a turn of a node: writes, sends what it produced, and notes what its readers can see.
+    /// Ends a node's turn: persists its state, sends its output, and records what it publishes.
     fn drain(&mut self, node: Node) {
         if !self.save(node) {
             return self.crash(node);

@@ -1,5 +1,6 @@
-//! Strangers beside agents without a group key: an agent like any other, whose record holds lies that are signed with its own key. What
-//! the machine makes of each lie is tried in the core; this is the way that they travel.
+//! Tests a malicious agent in a cluster without a gossip key: an ordinary agent whose state file holds false statements
+//! signed with its own key. The core's tests cover how each statement is handled; these cover their delivery over the
+//! network.
 
 use std::collections::BTreeMap;
 
@@ -34,14 +35,15 @@ fn stranger() -> NodeId {
     NodeKey::new(&Zeroizing::new(SECRET)).id()
 }
 
-/// A statement that the stranger has signed.
+/// Returns a statement signed by the malicious agent.
 fn signed<T: DeserializeOwned>(kind: &str, content: &impl minicbor::Encode<()>) -> T {
     let content = minicbor::to_vec(content).unwrap();
     let sealed = frames::statement(&SigningKey::from_bytes(&SECRET), kind, &content);
     serde_json::from_value(json!(BASE64.encode(&sealed))).unwrap()
 }
 
-/// The proof that these servers founded a cluster, or were named by an operator, accepted by the stranger alone.
+/// Returns a bootstrap certificate for the given founders, optionally with an operator override, that only the
+/// malicious agent has accepted.
 fn certificate(founders: Vec<Founder>, operator: Option<Override>) -> (ClusterId, Certificate) {
     let ballot = Ballot { round: 0, node: stranger() };
     let terms = match &operator {
@@ -62,7 +64,7 @@ fn certificate(founders: Vec<Founder>, operator: Option<Override>) -> (ClusterId
     (founding.id(), serde_json::from_value(proof).unwrap())
 }
 
-/// An agent whose record holds these lies.
+/// Starts an agent whose state file holds the given false statements.
 fn start_stranger(
     place: &Place,
     seeds: &str,
@@ -87,7 +89,8 @@ fn entry(agent: &Agent) -> Founder {
     .unwrap()
 }
 
-/// Three servers wait for a fourth, and each hears that it has founded a cluster alone: three clusters, if it believed that.
+/// Three servers wait for a fourth, and each is told that it has bootstrapped a cluster alone. Believing that would
+/// create three clusters.
 #[test]
 fn no_stranger_lets_servers_that_wait_create_clusters() {
     let places = places(4);
@@ -111,8 +114,8 @@ fn no_stranger_lets_servers_that_wait_create_clusters() {
     }
 }
 
-/// A running cluster hears an operator's founding that ends it, a list without its voters from beside the data of one of them, and that
-/// this data is old.
+/// A running cluster receives a forged override that replaces it, a voter list without its voters (supposedly from one
+/// voter's server), and a claim that this server's data is stale.
 #[test]
 fn no_stranger_keeps_a_server_of_a_running_cluster_from_its_restart() {
     let places = places(4);

@@ -1,4 +1,4 @@
-//! The rules of the house that a machine can check, each beside a snippet that breaks it. Lints check the others.
+//! Checks the project's conventions that lints do not cover. Each rule is also tested with a snippet that breaks it.
 
 mod imports;
 mod layers;
@@ -9,28 +9,29 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The folder of what is told the time and the dice. Its manifest keeps runtimes and formats out of reach.
+/// Directory of the pure core, which receives time and randomness as inputs. Its manifest excludes runtimes and
+/// serialisation formats.
 const CORE: &str = "src/core/";
-/// Names that are forbidden in it: sockets, files, the environment.
+/// Names forbidden in the core: sockets, files and the environment.
 const IMPURE: &[&str] =
     &["tokio", "UdpSocket", "TcpStream", "TcpListener", "UnixStream", "UnixListener", "fs", "env"];
-/// Clocks.
+/// Functions that read a clock.
 const CLOCKS: &[&str] = &["Instant::now", "SystemTime::now", "Utc::now", "Timestamp::now", "Zoned::now"];
-/// The API shows snapshots and sends commands; it knows nothing of how they come about.
+/// Names forbidden in the HTTP layer, which only reads snapshots and sends commands.
 const BELOW_HTTP: &[&str] = &["gossip", "foca", "transport"];
-/// A provider returns addresses and how long they hold, nothing else.
+/// Names forbidden in providers, which only return addresses and how long they are valid.
 const ABOVE_PROVIDERS: &[&str] = &["chronik_agent", "NodeId", "Membership", "Quorum"];
-/// Names that say nothing of what is inside.
+/// Forbidden module names, which say nothing about their contents.
 const EMPTY_NAMES: &[&str] = &["utils", "util", "helpers", "common", "types", "handlers", "misc", "mod"];
 /// Limit on the lines of a file, without its tests. Split a file by responsibility, not to fit this limit.
 const MAX_LINES: usize = 800;
-/// Files over which the inherent implementations of one type may be spread.
+/// Maximum number of files that may hold one type's inherent `impl` blocks.
 const MOST_FILES: usize = 2;
-/// Fields of a struct.
+/// Maximum number of fields in a struct.
 const MOST_FIELDS: usize = 16;
-/// Plain data, which may have more: each field is a flag, a setting or a column for readers.
+/// Plain data structs that may exceed the field limit: each field is a flag, a setting or an output column.
 const PLAIN_DATA: &[&str] = &["Draft", "Member", "Myself", "Settings"];
-/// The parts of the machines, by file and name: what others know of one they ask it for.
+/// Components of the state machines, by file and type name, whose fields must be private.
 const PARTS: &[(&str, &str)] = &[
     ("src/core/gossip/engine.rs", "Engine"),
     ("src/core/gossip/roster.rs", "Roster"),
@@ -62,19 +63,19 @@ const PARTS: &[(&str, &str)] = &[
     ("src/core/bootstrap/situation.rs", "Situation"),
     ("src/host/agent/core.rs", "Core"),
 ];
-/// Where a thread of the tests may sleep, and why.
+/// Test files that may sleep, each with the reason.
 const MAY_SLEEP: &[(&str, &str)] = &[("tests/awaiting.rs", "between two looks, with a bound")];
 
-/// Attributes of what is built for tests and fuzzers alone.
+/// Attributes that mark code built only for tests and fuzzers.
 const TEST_ATTRIBUTES: [&str; 2] = ["#[cfg(test)]", "#[cfg(any(test, fuzzing))]"];
-/// Crates of which no file imports itself by way of others, by the folder of their `lib.rs`.
+/// Crates that must have no import cycles between files, by the directory of their `lib.rs`.
 const WITHOUT_CIRCLES: &[&str] = &["providers/src", "src/core", "src"];
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Every file of ours with this ending, as a path from the root, with its text.
+/// Returns the path, relative to the root, and the text of every project file with the given suffix.
 fn files(ending: &str) -> Vec<(String, String)> {
     let mut found = Vec::new();
     let mut folders: Vec<PathBuf> = ["src", "tests", "providers", "benches", "examples"]
@@ -97,7 +98,7 @@ fn files(ending: &str) -> Vec<(String, String)> {
     found
 }
 
-/// The files but for those that are `#[cfg(test)] mod NAME;` somewhere, and what is below those.
+/// Removes the files of modules declared as `#[cfg(test)] mod NAME;`, and of their submodules.
 fn without_test_modules(mut files: Vec<(String, String)>) -> Vec<(String, String)> {
     let tests: Vec<String> = files.iter().flat_map(|(path, text)| test_modules(path, text)).collect();
     let below = |path: &str, test: &str| {
@@ -114,7 +115,7 @@ fn without_compat(files: Vec<(String, String)>) -> Vec<(String, String)> {
     files.map(|(path, text)| (path, text.split_inclusive('\n').filter(is_kept).collect())).collect()
 }
 
-/// Where the modules are that `text` declares for tests alone, without `.rs`.
+/// Returns the paths, without `.rs`, of the test-only modules that `text` declares.
 fn test_modules(path: &str, text: &str) -> Vec<String> {
     let folder = path.trim_end_matches(".rs").trim_end_matches("/lib");
     let mut lines = text.lines();
@@ -129,7 +130,7 @@ fn test_modules(path: &str, text: &str) -> Vec<String> {
     found
 }
 
-/// The text without comments and without what stands in quotes; lines stay where they are.
+/// Returns the text without comments and literals, preserving line numbers.
 fn code(text: &str) -> String {
     let mut out = String::new();
     let mut rest = text;
@@ -160,7 +161,7 @@ fn code(text: &str) -> String {
     out
 }
 
-/// The length of the quotation that `text` begins with.
+/// Returns the length of the quoted literal at the start of `text`.
 fn quoted(text: &str) -> usize {
     let mut escaped = false;
     for (at, character) in text.char_indices().skip(1) {
@@ -174,7 +175,7 @@ fn quoted(text: &str) -> usize {
     text.len()
 }
 
-/// The length of the raw quotation, or raw identifier, that `text` begins with.
+/// Returns the length of the raw string or raw identifier at the start of `text`.
 fn raw(text: &str) -> usize {
     let hashes = text[1..].bytes().take_while(|byte| *byte == b'#').count();
     if !text[1 + hashes..].starts_with('"') {
@@ -184,7 +185,7 @@ fn raw(text: &str) -> usize {
     text[2 + hashes..].find(&end).map_or(text.len(), |at| 2 + hashes + at + end.len())
 }
 
-/// What comes before the tests at the end of a file.
+/// Returns the part of a file before its trailing tests.
 fn without_tests(text: &str) -> &str {
     let tests = text
         .match_indices("\n#[cfg(test)]\nmod ")
@@ -192,7 +193,7 @@ fn without_tests(text: &str) -> &str {
     tests.map_or(text, |(at, _)| &text[..at])
 }
 
-/// The words of `forbidden` that stand in the code as words of their own; `env!` is no `env`.
+/// Returns the entries of `forbidden` that occur in the code as whole words. `env!` does not match `env`.
 fn words<'a>(text: &str, forbidden: &[&'a str]) -> Vec<&'a str> {
     let code = code(text);
     let stands = |word: &&&str| {
@@ -232,7 +233,8 @@ fn is_noun(path: &str) -> bool {
     !EMPTY_NAMES.contains(&name.as_ref())
 }
 
-/// Dependencies without a line above that says what for. One that the workspace has says it there.
+/// Returns the dependencies that lack an explanatory comment above them. Workspace dependencies are explained in the
+/// workspace manifest.
 fn unexplained(manifest: &str) -> Vec<&str> {
     let mut found = Vec::new();
     let (mut dependencies, mut above) = (false, "");
@@ -250,7 +252,7 @@ fn unexplained(manifest: &str) -> Vec<&str> {
     found
 }
 
-/// The tests of a file: all of it under `tests`, else what stands behind `#[cfg(test)]`.
+/// Returns a file's test code: the whole file under `tests`, otherwise the part after `#[cfg(test)]`.
 fn tests_of<'a>(path: &str, text: &'a str) -> &'a str {
     if path.starts_with("src/") || path.contains("/src/") { &text[without_tests(text).len()..] } else { text }
 }
@@ -310,7 +312,7 @@ fn no_file_imports_itself_by_way_of_others() {
     assert_eq!(imports::circles("x", &[a, b]), ["x/a.rs imports x/b.rs; x/b.rs imports x/a.rs"]);
 }
 
-/// Files of `src` that are no tests.
+/// Returns the non-test files under `src`.
 fn sources() -> Vec<(String, String)> {
     let files = without_compat(without_test_modules(files(".rs")));
     files.into_iter().filter(|(path, _)| path.starts_with("src/")).collect()
@@ -388,7 +390,7 @@ fn a_dependency_says_what_for() {
     assert_eq!(unexplained("[dev-dependencies]\na.workspace = true\n\nb = { version = \"1\" }"), ["b"]);
 }
 
-/// What a page in the comments names as `file::test`, and where no such test is.
+/// Returns the `file::test` references in `page` that name no existing test.
 fn tests_that_are_not_there(page: &str, text_of: impl Fn(&str) -> Option<String>) -> Vec<String> {
     let quoted = page.split('`').skip(1).step_by(2);
     let is_there = |name: &str| {
@@ -411,7 +413,7 @@ fn every_pitfall_has_the_tests_that_its_table_names() {
     assert_eq!(tests_that_are_not_there("`a::it_holds`, `a::it_breaks`, `b`", one), ["a::it_breaks", "b"]);
 }
 
-/// The parts of `tests/nightly` that have no row on the page.
+/// Returns the suites in `tests/nightly` that have no table row in `page`.
 fn without_row<'a>(script: &'a str, page: &str) -> Vec<&'a str> {
     let parts = script.lines().find_map(|line| line.strip_prefix("parts=(")?.strip_suffix(')'));
     let has_row = |part: &str| page.lines().any(|line| line.starts_with(&format!("| `{part}` |")));

@@ -1,4 +1,4 @@
-//! The token of the API: requests that need it, commands that bring it, and an agent that never says it.
+//! Tests the API token: which requests need it, how commands send it, and that the agent never reveals it.
 
 use std::{
     fs::{self, Permissions},
@@ -17,7 +17,7 @@ fn write_token(dir: &Dir, mode: u32) -> String {
     path
 }
 
-/// Starts an agent with a token, one address for this host and one for others; returns the port of the latter, too.
+/// Starts an agent with a token, a loopback listener and a public listener. Also returns the public listener's port.
 fn start_guarded(more: &[&str]) -> (Agent, u16) {
     let dir = Dir::new();
     write_token(&dir, 0o600);
@@ -84,7 +84,7 @@ fn changes_need_the_token_and_from_elsewhere_reading_does_too() {
     }
     assert_eq!(ask(here, "GET /v1/members").status(), 200);
     assert_eq!(ask(port, &with_token("GET /v1/members", TOKEN)).status(), 200);
-    // A page of another origin is refused before its token is checked.
+    // A cross-origin request is rejected before its token is checked.
     let page = format!("{}Origin: http://evil.example\r\n", with_token("GET /v1/members", TOKEN));
     assert_eq!(ask(port, &page).status(), 403);
 }
@@ -121,7 +121,7 @@ fn no_secret_is_in_anything_that_the_agent_says() {
             said.push(answer.body);
         }
     }
-    // Commands that bring the token, rightly and wrongly.
+    // Commands that use the token, correctly and incorrectly.
     for args in
         [["members", "--http-token-file"], ["leave", "--http-token-file"], ["--check", "--http-token-file"]]
     {

@@ -1,4 +1,5 @@
-//! An agent whose task stands still ends, so that its service manager starts it anew; and its vote is not lost by that.
+//! Tests that an agent with a stalled event loop exits, so that its service manager restarts it, and that it keeps its
+//! vote.
 
 use std::process::Command;
 
@@ -13,7 +14,7 @@ fn an_agent_that_hangs_on_its_disk_ends_and_founds_when_it_is_started_again() {
     let (addrs, seeds) = addrs(2);
     let flags = ["--join", &seeds, "--bootstrap-expect", "2"];
     let mut stuck = start("stuck", &addrs[0], &flags);
-    // The thread that writes the next record waits for a reader of this pipe, and there is none.
+    // The thread that next writes the state file blocks on this pipe, which has no reader.
     let pipe = stuck.dir.0.join("state/.node.json.chronik-agent");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     let other = start("other", &addrs[1], &flags);
