@@ -1,13 +1,13 @@
-//! Faults in the life of a cluster, and the verdicts that they explain.
+//! Faults injected into a simulated cluster, and the failure declarations that each can explain.
 
 use crate::sim::Node;
 
 /// A fault that lasts for a while.
 #[derive(Debug, Clone)]
 pub(super) enum Fault {
-    /// This share of all datagrams is lost.
+    /// The given fraction of all datagrams is lost.
     Loss(f64),
-    /// A process is stopped.
+    /// A process is paused.
     Pause(Node),
     /// A process is killed, and started again when the fault is over.
     Crash(Node),
@@ -15,13 +15,13 @@ pub(super) enum Fault {
     Restart(Node),
     /// These members are cut off from the others.
     Partition(Vec<Node>),
-    /// No other member hears it.
+    /// The member's outgoing packets are dropped.
     Mute(Node),
-    /// It hears no other member.
+    /// The member's incoming packets are dropped.
     Deaf(Node),
-    /// It says goodbye, and comes back when the fault is over.
+    /// The member leaves gracefully, and rejoins when the fault ends.
     Leave(Node),
-    /// All are killed at once, and start again.
+    /// All processes are killed at once, and restarted.
     Blackout,
 }
 
@@ -40,7 +40,7 @@ impl Fault {
         }
     }
 
-    /// Members that the fault is at.
+    /// Returns the members that the fault targets.
     pub(super) fn faulty(&self) -> Vec<Node> {
         match self {
             Self::Loss(_) | Self::Blackout => vec![],
@@ -54,8 +54,8 @@ impl Fault {
         }
     }
 
-    /// True if the fault explains that `observer` calls `subject` failed. A paused member that judges others is not
-    /// explained.
+    /// Returns true if the fault explains why `observer` declares `subject` failed. A pause does not excuse the paused
+    /// member for declaring others failed.
     pub(super) fn explains(&self, observer: Node, subject: Node) -> bool {
         match self {
             Self::Loss(_) | Self::Leave(_) => false,

@@ -1,5 +1,5 @@
-//! Storms: several faults at once, again and again. Verdicts may be wrong meanwhile; but once a storm is over all agree
-//! again, have the quorum, and nothing that was decided is taken back.
+//! Simulates storms: repeated bursts of simultaneous faults. Members may be wrongly declared failed during a storm, but
+//! afterwards all must agree and have quorum, and no bootstrap decision may be reversed.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::{Failed, Fault, Life, SECOND, Suspect};
 use crate::sim::Node;
 
 impl Life {
-    /// True if the fault can begin now: a process that does not run, or is stopped, cannot be stopped or leave.
+    /// Returns true if the fault can start now. A process that is down or paused cannot be paused or leave.
     fn may_begin(&self, fault: &Fault) -> bool {
         let in_order = |node: &Node| self.world.runs(*node) && !self.world.is_paused(*node);
         match fault {
@@ -23,7 +23,7 @@ impl Life {
         }
     }
 
-    /// Begins two to six faults, each while the others last, and ends all at once.
+    /// Starts two to six overlapping faults, and ends them all at once.
     fn weather_storm(&mut self) -> Result<(), String> {
         let mut faults = Vec::new();
         for _ in 0..self.rng.random_range(2..=6) {
@@ -32,7 +32,7 @@ impl Life {
                 self.log += &format!("{:?} {fault:?}\n", self.world.elapsed());
                 *self.tally.faults.entry(fault.name()).or_default() += 1;
                 self.begin(&fault);
-                // A member that was about to leave is no longer, once it has restarted.
+                // A restart cancels a member's pending leave.
                 if let Fault::Restart(again) = fault {
                     faults.retain(|fault| !matches!(fault, Fault::Leave(node) if *node == again));
                 }
@@ -47,7 +47,7 @@ impl Life {
         self.check_decisions()
     }
 
-    /// Lives through storms, with a minute between them.
+    /// Runs storms for the given time, one minute apart.
     pub(super) fn live_in_storms(&mut self, time: Duration) -> Result<(), String> {
         while self.world.elapsed() < time {
             let from = self.world.history.changes.len();

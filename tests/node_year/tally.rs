@@ -1,4 +1,4 @@
-//! Counts of what happened in lives.
+//! Collects statistics of simulated cluster runs.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::campaigns::print_result;
 
-/// Counts of one life, or of many.
+/// Statistics of one or more runs.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) node_time: Duration,

@@ -1,4 +1,4 @@
-//! Foundings: servers that start in any order, too many or too few servers, seeds that never answer.
+//! Tests bootstrap: servers that start in any order, too many or too few servers, and seeds that never respond.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -10,7 +10,7 @@ use chronik_agent::{
 use super::{SECOND, Servers, all_told, assert_sound, founded, group};
 use crate::sim::{Node, World, servers::Plan};
 
-/// Addresses at which no host is.
+/// Returns addresses that belong to no host.
 fn dead_addrs(count: u8) -> Vec<SocketAddr> {
     (1..=count).map(|last| ([192, 0, 2, last], 7946).into()).collect()
 }
@@ -41,7 +41,8 @@ fn three_servers_start_in_any_order() {
     }
 }
 
-/// The last server may be known by rumour first. Its first own word changes no membership, and is looked at all the same.
+/// The last server may first be known only by rumour. Its first direct message changes no membership, but must still be
+/// evaluated.
 #[test]
 fn three_servers_are_told_within_two_seconds_of_the_last_start() {
     for seed in 0..100 {
@@ -228,7 +229,7 @@ fn forgotten_records(seed: u64) {
     let (mut world, nodes) = founded(seed, 3, 3, Servers::Attached);
     world.run_for(5 * SECOND);
     let cluster = group(&world, 0).cluster_id;
-    // The agents' directories are lost, the servers' data is not.
+    // The agents lose their state directories, but the servers keep their data.
     for node in &nodes {
         world.crash(*node);
         world.forget_record(*node);
@@ -244,7 +245,7 @@ fn a_server_that_holds_data_of_a_cluster_brings_it_to_agents_that_know_none() {
     forgotten_records(1);
 }
 
-/// Founders are spread over zones. A cloud knows the zone of an instance, an operator may know better.
+/// Founders are spread across zones. A cloud provider reports an instance's zone, and an operator can override it.
 #[test]
 fn the_zone_that_a_provider_tells_is_the_tag_unless_one_is_given() {
     let mut world = World::new(1);
@@ -264,7 +265,8 @@ fn the_zone_that_a_provider_tells_is_the_tag_unless_one_is_given() {
     assert!(told.is_some(), "{:?}", zones(&world));
 }
 
-/// The ballots that three servers need whose links all have a round trip of `round_trip_ms`, over forty seeds.
+/// Counts the ballots that three servers need over forty random seeds, if every link has a round-trip time of
+/// `round_trip_ms`.
 fn ballots(round_trip_ms: f64, gossip: Timing, timing: BallotTiming) -> u64 {
     let corners = [[0.0, 0.0], [1.0, 0.0], [0.5, 0.75_f64.sqrt()]];
     let ballots = |seed| {
@@ -283,8 +285,8 @@ fn ballots(round_trip_ms: f64, gossip: Timing, timing: BallotTiming) -> u64 {
     (0..40).map(ballots).sum()
 }
 
-/// The founding had the waits of `lan` with every profile: an answer then takes longer than the interval at which it is
-/// asked for, and a ballot longer than the wait after which another server starts the next.
+/// Ballot timeouts must follow the profile. With `lan` timeouts on slow links, a response takes longer than the retry
+/// interval, and another server starts a new ballot before the current one finishes.
 #[test]
 fn over_wide_links_the_wan_profile_founds_in_the_first_ballot_as_lan_does_over_fast_ones() {
     assert_eq!(ballots(0.0, Timing::LAN, BallotTiming::LAN), 40);

@@ -1,4 +1,4 @@
-//! Servers that die, come back, come back blank, or are replaced; before, during and after the founding.
+//! Tests servers that die, return with or without their data, or are replaced, before, during and after bootstrap.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -28,7 +28,7 @@ fn a_founder_dies_for_good_and_months_later_all_others_restart() {
         let (mut world, nodes) = founded(1, 3, 3, servers);
         restart_months_later(&mut world, &nodes, &nodes[1..]);
         let up = world.run_until(2 * SECOND, |world| {
-            // Agents whose servers never report are given the same founding again.
+            // Agents whose servers never report get the same initial configuration again.
             all_told(world, &nodes[1..], word)
                 && nodes[1..].iter().all(|node| world.quorum(*node).voters_alive == 2)
         });
@@ -243,7 +243,8 @@ fn all_restart_with_other_addresses() {
     other_addresses(1);
 }
 
-/// Three servers, and a copy of the third, which both say that there are two; the copy's host.
+/// Starts three servers and a copy of the third, until both report the duplicate id. Returns the simulation and the
+/// copy's host.
 fn copied_record(seed: u64) -> (World, Node) {
     let (mut world, _) = founded(seed, 3, 3, Servers::Silent);
     let copy = world.add_server(Plan::expect(3), vec![World::addr_of(0)]);
@@ -261,16 +262,16 @@ fn a_copied_state_directory_decides_nothing_more() {
     copied_record(1);
 }
 
-/// Whichever of two with one id goes, the other one goes on by itself: neither needs a restart.
+/// If either of two nodes with the same id stops, the other continues without a restart.
 #[test]
 fn when_one_of_two_with_one_id_is_gone_the_other_goes_on() {
     for (copy_goes, seed) in (0..share::of(20)).flat_map(|seed| [(true, seed), (false, seed)]) {
         let (mut world, copy) = copied_record(seed);
         let (gone, stays) = if copy_goes { (copy, 2) } else { (2, copy) };
-        // The others have heard by now of the last life of each.
+        // By now the peers know the latest generation of each.
         world.run_for(3 * SECOND);
         world.crash(gone);
-        // The others may know the life of the one that is gone: they have to hear of a later one, at the other address.
+        // Peers may know the stopped node's generation, so they must learn of a later one at the other address.
         let is_known = |world: &World, node: Node| {
             let member = world.member(node, stays).unwrap();
             member.addr == World::addr_of(stays) && world.quorum(node).voters_alive == 3
@@ -287,14 +288,14 @@ fn when_one_of_two_with_one_id_is_gone_the_other_goes_on() {
     }
 }
 
-/// The one that had stopped for the other must not begin the very life that the others know, at the address of the one that is gone:
-/// it would refute their suspicions, and nobody would reach it.
+/// The node that stopped because of the duplicate must not resume with the generation that peers know at the departed
+/// node's address: it would refute their suspicions while being unreachable.
 #[test]
 fn the_one_that_stays_is_reached_where_it_is() {
     for seed in 0..share::of(20) {
         let (mut world, copy) = copied_record(seed);
         world.run_for(3 * SECOND);
-        // It finds the other one gone before the rest does.
+        // It notices that the duplicate is gone before the other nodes do.
         world.cut(&[2], &[copy]);
         let goes_on = world.run_until(10 * SECOND, |world| world.word(2) == "bootstrap");
         assert!(goes_on.is_some(), "seed {seed}\n{}", world.describe());
@@ -342,7 +343,7 @@ fn an_agent_whose_record_cannot_be_written_gossips_on_and_votes_nothing() {
     world.run_for(60 * SECOND);
     let before = world.epoch_on_disk(2);
     world.crash(2);
-    // Its epoch is behind the one that the others know, so that it has to renew itself, and would write that.
+    // Its epoch is behind the one that its peers know, so it must renew its identity, which needs a disk write.
     world.set_epoch_on_disk(2, Epoch(before.0 - 3_600_000));
     world.unix_ms -= 86_400_000;
     world.start(2);

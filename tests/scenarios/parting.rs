@@ -1,5 +1,5 @@
-//! Partitions before and after the founding, and pauses: no side without a majority has quorum, and no second cluster is
-//! founded.
+//! Tests pauses, and partitions before and after bootstrap: a minority never has quorum, and no second cluster is
+//! bootstrapped.
 
 use chronik_agent::{bootstrap::Decision, quorum::QuorumStatus};
 
@@ -94,7 +94,7 @@ fn a_node_that_hears_nobody_claims_no_quorum_after_three_seconds() {
         let (cut_off, other) = (world.quorum(2), world.quorum(0));
         assert!(cut_off.stale && !cut_off.has_quorum(), "seed {seed}: {cut_off:?}");
         assert!(other.has_quorum(), "seed {seed}: {other:?}");
-        // By now it suspects the others at most, and still may not count them as alive.
+        // By now it at most suspects the others, but it must still not count them as alive.
         for _quarter in 0..120 {
             if world.run_until(SECOND / 4, |world| !world.quorum(2).stale).is_some() {
                 break;
@@ -136,7 +136,7 @@ fn a_node_that_is_cut_off_before_the_founding_counts_itself_alone() {
     assert_sound(&world);
 }
 
-/// Nobody else could have decided anything meanwhile.
+/// No other node could have made a decision in the meantime.
 #[test]
 fn the_only_voter_has_a_quorum_after_a_pause_too() {
     let (mut world, _) = founded(1, 1, 1, Servers::Silent);
@@ -154,7 +154,8 @@ fn paused_agent(seed: u64) {
     world.run_for(30 * SECOND);
     world.resume(2);
     assert!(world.quorum(2).stale, "{:?}", world.quorum(2));
-    // The others answer it again at once; it may have missed anything, and says so as long as its picture is old.
+    // Peers respond again immediately, but the node may have missed changes, so it reports its view as stale until it
+    // catches up.
     while world.quorum(2).stale {
         assert!(!world.quorum(2).has_quorum(), "{:?}", world.quorum(2));
         world.run_for(SECOND / 20);

@@ -1,4 +1,4 @@
-//! The worst of every kind: each attack goes on until its time is over, and answers nothing that it is asked.
+//! Implements the worst-case attacks. Each runs until its deadline and ignores the agent's requests.
 
 use std::{
     io::{Read as _, Write as _},
@@ -23,19 +23,19 @@ use crate::{
     running::Agent,
 };
 
-/// Datagrams a second.
+/// Datagrams sent per second.
 const A_SECOND: u64 = 20_000;
-/// Made-up nodes; each signature costs an attacker as much as its victim.
+/// Number of fake nodes. Each signature costs the attacker as much as the victim.
 const STRANGERS: usize = 400;
 
-/// The agent under attack, and the time until which it is.
+/// The agent under attack, and when the attack ends.
 #[derive(Clone, Copy)]
 pub(crate) struct Target {
     pub(crate) gossip: SocketAddr,
     pub(crate) http: SocketAddr,
     pub(crate) id: [u8; 16],
     pub(crate) epoch: u64,
-    /// The group's key, where the attackers have it.
+    /// The gossip key, if the attackers have it.
     pub(crate) stolen: Option<[u8; 32]>,
     pub(crate) until: Instant,
 }
@@ -62,7 +62,7 @@ impl Target {
         let Some(mut stream) = connect_from(from, self.gossip) else { return };
         stream.set_write_timeout(Some(Duration::from_secs(1))).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
-        // The agent may have had enough before the end.
+        // The agent may close the connection early.
         stream.write_all(&envelopes.request(payload)).ok();
         let mut answer = vec![0; 1 << 20];
         let length = stream.read(&mut answer).unwrap_or(0);
@@ -70,7 +70,7 @@ impl Target {
     }
 }
 
-/// Opens a stream from this address of loopback.
+/// Opens a TCP connection from the given loopback address.
 fn connect_from(host: Ipv4Addr, to: SocketAddr) -> Option<TcpStream> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -91,7 +91,8 @@ fn metadata(number: usize) -> Vec<u8> {
     frames::metadata(&format!("made-up-{number}"), "10.0.0.1:1", &[])
 }
 
-/// Datagrams: rubbish, torn ones, and all messages of the engine by nodes that are made up, at a third party's address.
+/// Floods the target with datagrams: garbage, truncated ones, and every SWIM message from fake nodes that claim a third
+/// party's address.
 pub(crate) fn datagrams(target: Target, third: SocketAddr, sent: &AtomicU64) {
     let mut rng = StdRng::seed_from_u64(1);
     let mut envelopes = Envelopes::new(&mut rng, target.stolen);
@@ -131,7 +132,7 @@ pub(crate) fn datagrams(target: Target, third: SocketAddr, sent: &AtomicU64) {
     for (number, payload) in (0_u64..).zip(kinds.iter().cycle()) {
         if number.is_multiple_of(64) {
             while begin.elapsed().as_secs_f64() * (A_SECOND as f64) < number as f64 {
-                // Nobody wakes it: the agents have the processor meanwhile.
+                // Nothing unparks this thread; the pause gives the agents CPU time.
                 thread::park_timeout(Duration::from_millis(1));
             }
             if target.is_over() {
@@ -145,19 +146,19 @@ pub(crate) fn datagrams(target: Target, third: SocketAddr, sent: &AtomicU64) {
     }
 }
 
-/// Makes members of strangers: under a key nobody else is heard.
+/// Joins the fake nodes to the cluster, because with a gossip key only members' messages are accepted.
 fn introduce(target: Target, host: Ipv4Addr, envelopes: &mut Envelopes, strangers: &[Stranger]) {
     let members: Vec<u8> =
         strangers.iter().flat_map(|stranger| frames::member(&stranger.peer(), 0, 0)).collect();
     let records: Vec<_> =
         strangers.iter().enumerate().map(|(number, one)| one.record(1, &metadata(number))).collect();
     let state = frames::variant(0, &[frames::state(&strangers[0].peer(), &members, &[], &records)]);
-    // The first request is answered with a question.
+    // The first request is answered with a challenge.
     (0..2).for_each(|_| target.ask(host, envelopes, &state));
 }
 
-/// Frames by the grammar, as long as they may be: lives that nobody has proven, forged and right goodbyes, accounts, wishes without
-/// end, and lists that are empty many times.
+/// Sends well-formed, maximum-size frames: unproven generations, forged and valid leave messages, member records,
+/// endless requests, and many empty lists.
 pub(crate) fn frames(target: Target) {
     let mut rng = StdRng::seed_from_u64(2);
     let mut envelopes = Envelopes::new(&mut rng, target.stolen);
@@ -193,7 +194,7 @@ pub(crate) fn frames(target: Target) {
     let (member, goodbye) = (members.len() / STRANGERS, right.len() / STRANGERS);
     let some = few(&members, member);
     let payloads = [
-        // Short ones are of use to the fuzzers, too.
+        // Short frames are also useful as fuzzer inputs.
         frames::variant(0, &[state(&some, &few(&right, goodbye), &records[..4])]),
         frames::variant(0, &[state(&some, &few(&forged, goodbye), &later[..4])]),
         frames::variant(1, &[frames::number(0, 7)]),
@@ -221,7 +222,8 @@ pub(crate) fn frames(target: Target) {
     }
 }
 
-/// Knowledge of clusters in as many signatures as a message holds: each costs more than all else in a frame.
+/// Sends bootstrap state with as many signatures as fit in a message. Verifying one costs more than the rest of the
+/// frame.
 pub(crate) fn knowledge(target: Target) {
     let mut rng = StdRng::seed_from_u64(8);
     let mut envelopes = Envelopes::new(&mut rng, target.stolen);
@@ -233,7 +235,7 @@ pub(crate) fn knowledge(target: Target) {
     }
 }
 
-/// Streams that announce the longest frame and stay, at their beginning or almost at their end.
+/// Opens connections that announce a maximum-size frame and then stall, at its start or just before its end.
 pub(crate) fn half_open(target: Target) {
     let hosts: Vec<_> = (0..6).map(|_| loopback()).collect();
     let piece = vec![0xc7; 64 << 10];
@@ -254,7 +256,7 @@ pub(crate) fn half_open(target: Target) {
     }
 }
 
-/// Somebody at the other end of a dial who answers with all that is allowed, slowly, or with a list of nothings.
+/// Acts as a dialled peer that replies with a maximum-size response, slowly, or with a list of empty entries.
 pub(crate) fn answers(target: Target) {
     let listeners: Vec<_> = (0..12).map(|_| TcpListener::bind((loopback(), 7946)).unwrap()).collect();
     let addrs: Vec<_> = listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect();
@@ -269,7 +271,7 @@ pub(crate) fn answers(target: Target) {
     for (number, listener) in listeners.into_iter().enumerate() {
         let nothings = nothings.clone();
         let mut envelopes = Envelopes::new(&mut StdRng::seed_from_u64(number as u64), target.stolen);
-        // They end with the process: a dial may come at any time.
+        // The threads end with the process, since a connection may arrive at any time.
         thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 stream.set_write_timeout(Some(Duration::from_secs(2))).unwrap();
@@ -286,7 +288,7 @@ pub(crate) fn answers(target: Target) {
     }
 }
 
-/// Requests to the API as its contract allows them: addresses to join at which nobody is, many times.
+/// Sends many valid API requests to join addresses that have no host.
 pub(crate) fn joins(target: Target) {
     let mut next = 0_u32;
     while !target.is_over() {
@@ -294,7 +296,7 @@ pub(crate) fn joins(target: Target) {
             .map(|_| {
                 next += 1;
                 let [_, b, c, d] = next.to_be_bytes();
-                // TEST-NET-1 and what follows it: nothing of it is routed where this runs.
+                // The benchmarking range 198.18.0.0/15, which is not routed where this runs.
                 format!("198.{}.{c}.{d}:7946", 18 + b % 2)
             })
             .collect();
@@ -302,7 +304,8 @@ pub(crate) fn joins(target: Target) {
     }
 }
 
-/// Clients that ask for the longest answers and read none, and clients that never finish asking.
+/// Runs API clients that request the largest responses and never read them, and clients that never finish their
+/// request.
 pub(crate) fn slow_readers(target: Target) {
     while !target.is_over() {
         let mut clients = Vec::new();
@@ -332,7 +335,7 @@ fn post(http: SocketAddr, path: &str, body: &str) {
     );
     stream.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
     if stream.write_all(format!("{head}{body}").as_bytes()).is_ok() {
-        // A moment for it to arrive; the answer is of no interest.
+        // Give the request time to arrive; the response is ignored.
         stream.peek(&mut [0; 64]).ok();
     }
 }

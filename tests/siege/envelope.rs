@@ -1,5 +1,5 @@
-//! The envelopes in which attackers speak: those of an agent without a key, or sealed under one that they have stolen; written here a
-//! second time, as the frames are.
+//! Builds the attackers' packet envelopes, unencrypted or sealed with a stolen gossip key. Like the frames, they are
+//! implemented independently of the agent.
 
 use std::{
     fs,
@@ -17,18 +17,18 @@ use sha2::{Digest as _, Sha256};
 
 use super::frames::CLUSTER;
 
-/// Length of a packet's identity: of a run of a process, and its number.
+/// Length of a packet id, which identifies the process run and the packet's sequence number.
 const ID: usize = 22;
 const TAG: usize = 16;
 
-/// Most inputs of one kind that are kept for the fuzzers, and the longest.
+/// Limits on the number and size of the inputs saved for each fuzzer.
 const KEPT: usize = 500;
 const LONGEST_KEPT: usize = 4_096;
 
-/// The directory in which the fuzzers find what the attackers send; nothing is kept unless it is set.
+/// Directory in which attack payloads are saved for the fuzzers. Nothing is saved unless it is set.
 pub(crate) static CORPUS: OnceLock<PathBuf> = OnceLock::new();
 
-/// Keeps a payload as an input of this fuzzer.
+/// Saves a payload as an input for the given fuzzer.
 fn keep(target: &str, kept: &AtomicUsize, payload: &[u8]) {
     let Some(corpus) = CORPUS.get() else { return };
     if payload.len() <= LONGEST_KEPT && kept.fetch_add(1, Ordering::Relaxed) < KEPT {
@@ -39,13 +39,13 @@ fn keep(target: &str, kept: &AtomicUsize, payload: &[u8]) {
     }
 }
 
-/// One attacker's envelopes.
+/// One attacker's state for building envelopes.
 pub(crate) struct Envelopes {
     /// The stolen key and its id.
     stolen: Option<([u8; 32], [u8; 4])>,
     boot: [u8; 16],
     sent: u64,
-    /// Identity of a packet of the agent under attack; a request has to name one.
+    /// Id of a packet from the target, which each request must cite.
     heard: [u8; ID],
 }
 
@@ -64,7 +64,7 @@ impl Envelopes {
         self.seal(Kind::Swim, payload, &[])
     }
 
-    /// A request with its length before it.
+    /// Returns a length-prefixed request.
     pub(crate) fn request(&mut self, payload: &[u8]) -> Vec<u8> {
         static REQUESTS: AtomicUsize = AtomicUsize::new(0);
         keep("frame", &REQUESTS, payload);
@@ -72,12 +72,12 @@ impl Envelopes {
         framed(&self.seal(Kind::Request, &[proof, payload.to_vec()].concat(), &[]))
     }
 
-    /// The answer to a request, of which the beginning is given, with its length before it.
+    /// Returns a length-prefixed reply, given the start of the request.
     pub(crate) fn reply(&mut self, payload: &[u8], request: &[u8]) -> Vec<u8> {
         framed(&self.seal(Kind::Reply, payload, request.get(7..7 + ID).unwrap_or_default()))
     }
 
-    /// Takes note of an answer: the next request names it.
+    /// Records a response's packet id for the next request to cite.
     pub(crate) fn note(&mut self, answer: &[u8]) {
         if let Some(id) = answer.get(4 + 7..).and_then(|rest| rest.first_chunk()) {
             self.heard = *id;
@@ -113,7 +113,7 @@ impl Envelopes {
     }
 }
 
-/// A frame with its length before it.
+/// Prefixes a frame with its length.
 pub(crate) fn framed(frame: &[u8]) -> Vec<u8> {
     [&u32::try_from(frame.len()).unwrap().to_be_bytes()[..], frame].concat()
 }

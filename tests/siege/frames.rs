@@ -1,5 +1,5 @@
-//! Frames and datagrams by the grammar of the wire, written here a second time, so that what an agent refuses to write can be
-//! sent to it.
+//! Encodes frames and datagrams independently of the agent, so that tests can send messages that the agent refuses to
+//! produce.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 
 pub(crate) const CLUSTER: &str = "chronik";
 
-/// A node that anybody can make up: a key, and what it says of itself.
+/// A fake node: a signing key and the identity that it claims.
 pub(crate) struct Stranger {
     key: SigningKey,
     pub(crate) id: [u8; 16],
@@ -40,7 +40,7 @@ impl Stranger {
         peer(&self.life(), self.addr)
     }
 
-    /// Its account of this life: version, number of the process and signature.
+    /// Encodes the node's metadata version, process number and signature for this generation.
     fn account(&self, version: u32, metadata: &[u8]) -> Vec<u8> {
         let ip = match self.addr.ip() {
             IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
@@ -58,7 +58,7 @@ impl Stranger {
         self.sign("chronik-agent life 1", &content)
     }
 
-    /// Its record as it travels in a state.
+    /// Encodes the node's record for a state exchange.
     pub(crate) fn record(&self, version: u32, metadata: &[u8]) -> Vec<u8> {
         let seal = self.account(version, metadata);
         map(&[
@@ -70,13 +70,13 @@ impl Stranger {
         ])
     }
 
-    /// Its record as it travels in a datagram.
+    /// Encodes the node's record for a datagram.
     pub(crate) fn rumour(&self, version: u32, metadata: &[u8]) -> Vec<u8> {
         let seal = self.account(version, metadata);
         [&[1], &self.peer()[..], &version.to_be_bytes(), &7_u64.to_be_bytes(), &seal, metadata].concat()
     }
 
-    /// A request about the founding to the node `to`, as long as it may be: reports that this node has signed, each of which names another
+    /// Encodes a maximum-size bootstrap request to node `to`, filled with signed reports that each have a different
     /// number.
     pub(crate) fn knowledge(&self, to: [u8; 16]) -> Vec<u8> {
         let report = |number: u64| {
@@ -90,7 +90,7 @@ impl Stranger {
         variant(2, &[bytes(&seal), bytes(&message)])
     }
 
-    /// Its goodbye as it travels in a state, right or forged.
+    /// Encodes the node's leave message, valid or forged, for a state exchange.
     pub(crate) fn goodbye(&self, is_right: bool) -> Vec<u8> {
         let mut seal = self.sign("chronik-agent goodbye 1", &self.life());
         seal[40] ^= u8::from(!is_right);
@@ -98,7 +98,7 @@ impl Stranger {
     }
 }
 
-/// A public key, and the signature of a statement of this kind under it.
+/// Returns the public key and its signature over `content` in the given domain.
 fn sign(key: &SigningKey, domain: &str, content: &[u8]) -> Vec<u8> {
     let length = |text: &str| u8::try_from(text.len()).unwrap();
     let bytes =
@@ -106,7 +106,7 @@ fn sign(key: &SigningKey, domain: &str, content: &[u8]) -> Vec<u8> {
     [key.verifying_key().to_bytes().to_vec(), key.sign(&bytes).to_bytes().to_vec()].concat()
 }
 
-/// A signed statement as it travels.
+/// Encodes a signed statement.
 pub(crate) fn statement(key: &SigningKey, domain: &str, content: &[u8]) -> Vec<u8> {
     list(&[text(CLUSTER), bytes(content), bytes(&sign(key, domain, content))])
 }
@@ -119,7 +119,7 @@ pub(crate) fn peer(life: &[u8], addr: SocketAddr) -> Vec<u8> {
     [life, &ip, &addr.port().to_be_bytes()].concat()
 }
 
-/// A member's state: 0 alive, 1 suspect, 2 failed.
+/// Encodes a member's state: 0 alive, 1 suspect, 2 failed.
 pub(crate) fn member(peer: &[u8], incarnation: u16, state: u8) -> Vec<u8> {
     [peer, &incarnation.to_be_bytes(), &[state]].concat()
 }
@@ -152,7 +152,7 @@ pub(crate) fn map(fields: &[(u64, Vec<u8>)]) -> Vec<u8> {
     [number(5, fields.len() as u64), inside].concat()
 }
 
-/// A variant of a request or a reply.
+/// Encodes a request or reply variant.
 pub(crate) fn variant(which: u64, fields: &[Vec<u8>]) -> Vec<u8> {
     list(&[number(0, which), list(fields)])
 }
@@ -171,7 +171,7 @@ pub(crate) fn metadata(name: &str, endpoint: &str, tags: &[(String, String)]) ->
     map(&[(0, text(name)), (1, vec![0xf4]), (3, pairs(&endpoints)), (4, pairs(tags))])
 }
 
-/// Payload of a datagram of the engine from `src` to the life `dst`: tag, what follows it, updates and items.
+/// Encodes the payload of a SWIM datagram from `src` to `dst`: message tag, body, updates and broadcast items.
 pub(crate) fn swim(
     src: &[u8],
     dst: &[u8],

@@ -1,4 +1,4 @@
-//! Records that all nodes of a simulated cluster hold are verified and kept once.
+//! Caches member records, so that a record shared by all simulated nodes is verified and stored once.
 
 use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
 
@@ -14,7 +14,7 @@ thread_local! {
     static RECORDS: RefCell<Records> = RefCell::default();
 }
 
-/// Reads what a node says of itself, or gives what another node of this thread has read of the same.
+/// Decodes a node's record, or returns the copy that another node on this thread has already decoded.
 pub(super) fn read(
     cluster: &ClusterName,
     claimed: Claimed,

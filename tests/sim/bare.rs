@@ -1,5 +1,5 @@
-//! The SWIM engine alone, as the baseline of a comparison, without all that the core puts around it. One guard is there,
-//! because without it the baseline would show a fault of foca 2.0.0 and not SWIM: a refuted suspicion ends in silence.
+//! Runs the SWIM engine without the agent's core, as a baseline for comparisons. It keeps one guard, that a refuted
+//! suspicion has no further effect, because the baseline would otherwise measure a bug in foca 2.0.0 rather than SWIM.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,14 +19,14 @@ use foca::{
 };
 use rand::{SeedableRng as _, rngs::StdRng};
 
-/// A node of nothing but the engine.
+/// A node that runs only the SWIM engine.
 pub(crate) struct Bare {
     foca: Foca<Peer, Codec, StdRng, NoCustomBroadcast>,
     runtime: AccumulatingRuntime<Peer>,
     timers: BTreeMap<(Instant, u8, u64), Timer<Peer>>,
     armed: u64,
     pub(super) transmits: VecDeque<Transmit>,
-    /// Changes of status since the world last took them.
+    /// Status changes that the simulator has not yet collected.
     pub(super) changes: Vec<(SocketAddr, MemberStatus)>,
 }
 
@@ -42,7 +42,7 @@ impl Bare {
         }
     }
 
-    /// Tells the engine at its start of these members.
+    /// Gives the engine its initial members.
     pub(super) fn meet(&mut self, members: impl Iterator<Item = Peer>, now: Instant) {
         let me = self.foca.identity().id;
         let members = members.filter(|peer| peer.id != me).map(Member::alive);
@@ -77,7 +77,7 @@ impl Bare {
         self.timers.first_key_value().map(|((at, ..), _)| *at)
     }
 
-    /// The status that it gives to a member.
+    /// Returns a member's status as this node sees it.
     pub(super) fn status(&self, id: NodeId) -> Option<MemberStatus> {
         let member = self.foca.iter_membership_state().find(|member| member.id().id == id)?;
         Some(match member.state() {
@@ -95,7 +95,7 @@ impl Bare {
             &mut AccumulatingRuntime<Peer>,
         ) -> Result<(), foca::Error>,
     ) {
-        // An error is a late or foreign packet that was refused; nothing follows from it.
+        // An error means that a late or foreign packet was rejected, which is harmless.
         call(&mut self.foca, &mut self.runtime).ok();
         while let Some((after, timer)) = self.runtime.to_schedule() {
             self.armed += 1;

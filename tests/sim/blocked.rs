@@ -1,5 +1,5 @@
-//! The anomaly of the Lifeguard paper: a member stands still right before it sends and right after it receives, while
-//! its timers run. All that it sent and all that came for it goes on when the anomaly ends.
+//! Simulates the anomaly from the Lifeguard paper: a member blocks just before sending and just after receiving, while
+//! its timers keep running. All held input and output is released when the anomaly ends.
 
 use chronik_agent::gossip::{Dial, Transmit};
 
@@ -30,7 +30,7 @@ impl World {
         self.hosts[node].blocked = Some(Blocked::default());
     }
 
-    /// Ends the anomaly: first the output goes out, then the input is taken in.
+    /// Ends the anomaly: sends the held output, then delivers the held input.
     pub(crate) fn unblock(&mut self, node: Node) {
         let Blocked { came, transmits, dials } = self.hosts[node].blocked.take().unwrap();
         for Transmit { to, payload } in transmits {
@@ -44,7 +44,7 @@ impl World {
         }
     }
 
-    /// Keeps input for a blocked member; returns what is to be delivered now.
+    /// Holds input for a blocked member; returns the input if it should be delivered now.
     pub(super) fn hold_back(&mut self, node: Node, happening: Happening) -> Option<Happening> {
         let Some(blocked) = &mut self.hosts[node].blocked else { return Some(happening) };
         match happening {
@@ -58,7 +58,7 @@ impl World {
         }
     }
 
-    /// Adds and starts `count` hosts that run nothing but the engine and know each other from the start.
+    /// Adds and starts `count` hosts that run only the SWIM engine and already know each other.
     pub(crate) fn add_bare_hosts(&mut self, count: usize, config: foca::Config) -> Vec<Node> {
         self.bare = Some(config);
         let nodes = self.add_hosts(count, "bare");

@@ -1,4 +1,4 @@
-//! Everything that the hosts have shown to their readers, from the beginning of the world.
+//! Records the membership changes and events that hosts publish during a simulation.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use super::Node;
 /// One change of a member's status in the list of one host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Change {
-    /// Time since the beginning of the world.
+    /// Time since the start of the simulation.
     pub(crate) at: Duration,
-    /// The host with the list.
+    /// The host whose member list changed.
     pub(crate) observer: Node,
-    /// The member.
+    /// The member whose status changed.
     pub(crate) subject: Node,
-    /// Its new status.
+    /// The member's new status.
     pub(crate) status: MemberStatus,
 }
 
@@ -24,9 +24,9 @@ pub(crate) struct History {
     pub(crate) changes: Vec<Change>,
     /// Keeps the changes to `Failed` alone: 10,000 nodes that join make 100 million changes to `Alive`.
     pub(crate) only_failures: bool,
-    /// Events of each host, for the shell around it.
+    /// Events that each host's core emitted for its I/O layer.
     pub(crate) events: Vec<(Node, Event)>,
-    /// Counter of everything that a condition of `World::run_until` can depend on.
+    /// Counter that increases whenever anything changes that a `World::run_until` condition can depend on.
     pub(super) version: u64,
 }
 
@@ -47,7 +47,7 @@ impl History {
         self.version += 1;
     }
 
-    /// Changes to `Failed`.
+    /// Returns the changes to `Failed`.
     pub(crate) fn failures(&self) -> impl Iterator<Item = &Change> {
         self.changes.iter().filter(|change| change.status == MemberStatus::Failed)
     }

@@ -1,4 +1,4 @@
-//! The life of hosts and their disks: processes start, stop, are killed, and start again.
+//! Controls simulated hosts and their disks: starting, pausing, killing and restarting processes.
 
 use std::{num::NonZeroU16, time::Duration};
 
@@ -70,7 +70,7 @@ impl World {
         self.drain(node);
     }
 
-    /// Starts all of them within the next 50 ms, in random order.
+    /// Starts all `nodes` within the next 50 ms, in random order.
     pub(crate) fn start_all(&mut self, nodes: &[Node]) {
         let mut order: Vec<_> = nodes.iter().map(|node| (self.rng.random_range(0..50), *node)).collect();
         order.sort_unstable();
@@ -81,7 +81,7 @@ impl World {
         }
     }
 
-    /// Kills a process; its host goes on and refuses connections.
+    /// Kills a process. Its host stays up and refuses connections.
     pub(crate) fn crash(&mut self, node: Node) {
         self.hosts[node].process = None;
         self.hosts[node].paused = None;
@@ -112,12 +112,12 @@ impl World {
         self.hosts[node].disk.as_ref().unwrap().epoch
     }
 
-    /// Stops a process without killing it.
+    /// Pauses a process.
     pub(crate) fn pause(&mut self, node: Node) {
         self.hosts[node].paused = Some(Vec::new());
     }
 
-    /// Lets a paused process go on: the input in its sockets comes before its timers, as the contract of `Gossip` says.
+    /// Resumes a paused process. Buffered input is delivered before timers fire, as `Gossip` requires.
     pub(crate) fn resume(&mut self, node: Node) {
         for happening in self.hosts[node].paused.take().unwrap() {
             self.deliver(node, happening);

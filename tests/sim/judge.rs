@@ -1,4 +1,5 @@
-//! A judge over every run: two foundings, a founding that changes and a record that goes back must never happen.
+//! Checks safety invariants in every run: only one cluster is bootstrapped, its initial configuration never changes,
+//! and persisted state never regresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,16 +8,16 @@ use chronik_agent::{
     node::NodeId,
 };
 
-/// Watches every decision that is shown and every record that is written.
+/// Invariant checker that sees every published decision and every state write.
 #[derive(Default)]
 pub(crate) struct Judge {
-    /// Every cluster of which any server was told.
+    /// Every cluster that has appeared in any server's decision.
     pub(crate) clusters: BTreeSet<ClusterId>,
-    /// The founders with which a server was told to found.
+    /// The founders in each server's bootstrap decision.
     told: BTreeMap<(NodeId, ClusterId), Vec<Founder>>,
-    /// Servers that were told of a cluster; that is never taken back.
+    /// Servers that have been given a cluster, which must never be withdrawn.
     decided: BTreeSet<NodeId>,
-    /// Sentences about what happened and must not.
+    /// Descriptions of the invariant violations found.
     pub(crate) violations: Vec<String>,
 }
 

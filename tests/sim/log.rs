@@ -1,5 +1,4 @@
-//! Everything that is sent, in its order, as one number: two runs with one number are the same run. It depends on nothing
-//! but what is sent.
+//! Hashes all sent packets in order, so that runs with the same hash are identical. Nothing else affects the hash.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -13,11 +12,11 @@ const PRIME: u64 = 0x0100_0000_01b3;
 #[derive(Clone, Copy)]
 pub(super) enum Sent {
     Datagram = 1,
-    /// A stream that is opened with this request.
+    /// A TCP connection opened with a request.
     Dial,
-    /// The answer to the request of a stream.
+    /// The response on a TCP connection.
     Reply,
-    /// A stream that the dialled host closes without an answer.
+    /// A TCP connection that the dialled host closes without responding.
     Close,
 }
 
@@ -32,7 +31,7 @@ impl Default for Log {
 }
 
 impl Log {
-    /// Adds bytes, filled up with zeros to whole words.
+    /// Hashes bytes, zero-padded to whole words.
     fn add(&mut self, bytes: &[u8]) {
         let (words, rest) = bytes.as_chunks();
         let mut last = [0; 8];
@@ -42,7 +41,7 @@ impl Log {
         }
     }
 
-    /// Adds a packet. Its length is hashed before its bytes, so that the border between two packets makes a difference, too.
+    /// Hashes a packet. Its length is hashed first, so that packet boundaries affect the result.
     fn add_sent(&mut self, sent: Sent, from: Node, to: SocketAddr, bytes: &[u8]) {
         self.add(&[sent as u8]);
         self.add(&(from as u64).to_le_bytes());

@@ -1,4 +1,4 @@
-//! The network between the hosts: latency, loss, cuts. Datagrams vanish; streams are late, or given up.
+//! Simulates the network: latency, loss and partitions. Datagrams get lost; TCP connections are delayed or time out.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,16 +18,16 @@ use super::{Node, World, log::Sent};
 
 /// Time after which a lost packet of a handshake is sent again (RFC 6298).
 const HANDSHAKE_AGAIN: Duration = Duration::from_secs(1);
-/// Time after which the shell gives a stream up.
+/// Time after which the agent abandons a TCP connection.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(3);
-/// First retransmission of a lost segment; it doubles.
+/// Initial retransmission timeout of a lost segment; it doubles on each retry.
 const RETRANSMIT: Duration = Duration::from_millis(200);
 
-/// Faults of the network, and the places of the hosts.
+/// Network faults and host locations.
 pub(crate) struct Network {
     /// Share of datagrams lost.
     pub(crate) loss: f64,
-    /// Share lost of what these hosts send, instead of `loss`.
+    /// Per-host loss rates for outgoing packets, which override `loss`.
     pub(crate) egress_loss: BTreeMap<Node, f64>,
     /// Datagrams that arrive twice.
     pub(crate) repeat: Option<Repeat>,
@@ -35,11 +35,11 @@ pub(crate) struct Network {
     cuts: BTreeSet<(Node, Node)>,
     /// Directed pairs between which datagrams are lost, and streams are not.
     pub(crate) udp_cuts: BTreeSet<(Node, Node)>,
-    /// Numbers of the packets that are lost: datagrams and streams, counted together from 1.
+    /// Sequence numbers of the packets to drop. Datagrams and TCP connections are counted together, from 1.
     pub(crate) lose: RangeInclusive<u64>,
     /// Number of packets sent so far.
     sent: u64,
-    /// Places of hosts in a plane, in milliseconds of round trip; hosts without one are all in one place.
+    /// Host positions in a plane, in milliseconds of round-trip time. Hosts without a position share one location.
     pub(crate) places: BTreeMap<Node, [f64; 2]>,
     pub(crate) liar: Option<Liar>,
 }
@@ -65,45 +65,45 @@ impl Network {
         self.cuts.contains(&(from, to))
     }
 
-    /// A stream needs both directions.
+    /// Returns true if either direction is cut, which breaks a TCP connection.
     fn is_cut_either_way(&self, one: Node, other: Node) -> bool {
         self.is_cut(one, other) || self.is_cut(other, one)
     }
 
-    /// Counts a packet, and says if it is one of those that a scenario wants lost.
+    /// Counts a packet, and returns true if the scenario drops it.
     fn count_and_lose(&mut self) -> bool {
         self.sent += 1;
         self.lose.contains(&self.sent)
     }
 
-    /// Share of what this node sends that is lost; a stream has acknowledgements that are lost, too.
+    /// Returns the loss rate for this node's outgoing packets, which include TCP acknowledgements.
     fn loss_from(&self, node: Node) -> f64 {
         self.egress_loss.get(&node).copied().unwrap_or(self.loss)
     }
 
-    /// The round trip between the places of two hosts, without their own delays.
+    /// Returns the round-trip time between two hosts' positions, excluding their own delays.
     pub(crate) fn distance(&self, one: Node, other: Node) -> Option<Duration> {
         let ([x, y], [u, v]) = (self.places.get(&one)?, self.places.get(&other)?);
         Some(Duration::from_secs_f64((x - u).hypot(y - v) / 1e3))
     }
 }
 
-/// Datagrams that arrive a second time.
+/// Settings for duplicating datagrams.
 pub(crate) struct Repeat {
-    /// Share of datagrams.
+    /// Fraction of datagrams that are duplicated.
     pub(crate) share: f64,
     /// Longest delay of the second arrival.
     pub(crate) latest: Duration,
 }
 
-/// A host whose coordinates are replaced by lies on their way.
+/// A host whose network coordinates are replaced with false ones in transit.
 pub(crate) struct Liar {
     pub(crate) node: Node,
     /// Coordinates as bytes, used in turn.
     pub(crate) lies: Vec<[u8; 12]>,
 }
 
-/// A packet that arrives, or a time that comes.
+/// A simulation event: a packet arrives or a timer fires.
 pub(super) enum Happening {
     Datagram {
         from: SocketAddr,
@@ -124,7 +124,7 @@ pub(super) enum Happening {
         answer: Result<Bytes, NoAnswer>,
     },
     Wake(Node),
-    /// The server of this host sends a heartbeat; void if the agent's process has another number by then.
+    /// This host's server sends a heartbeat. Ignored if the agent has restarted since it was scheduled.
     Heartbeat(Node, u32),
 }
 
@@ -136,7 +136,7 @@ impl Happening {
         }
     }
 
-    /// Bytes of the agents' own that it carries.
+    /// Returns the size of the event's payload in bytes.
     fn length(&self) -> u64 {
         let bytes = match self {
             Self::Datagram { payload, .. } => payload.len(),
@@ -171,14 +171,14 @@ impl World {
         self.network.udp_cuts.clear();
     }
 
-    /// One way's delay: the host's own, and the distance's if the hosts have places.
+    /// Returns the one-way delay: the host's own, plus the distance if the hosts have positions.
     fn latency(&mut self, from: Node, to: Option<Node>) -> Duration {
         let own = Duration::from_micros(self.rng.random_range(200..1_000));
         let way = to.and_then(|to| self.network.distance(from, to)).unwrap_or_default();
         own + way / 2
     }
 
-    /// The payload; if the liar sends it and it ends with a coordinate, with the next lie in its place.
+    /// Returns the payload, with its trailing coordinate replaced by the next false one if `from` is the lying host.
     pub(super) fn with_lie(&self, from: Node, payload: Bytes) -> Bytes {
         let Some(Liar { node, lies }) = &self.network.liar else { return payload };
         let cluster = &self.hosts[from].cluster;
@@ -188,7 +188,7 @@ impl World {
                 let told = [&message[..message.len() - lie.len()], &lie[..]].concat();
                 wire::seal(cluster, Kind::Swim, &told)
             }
-            // An answer over a stream encloses the datagram, which begins as the frame does, but for its kind.
+            // A TCP reply wraps the datagram, whose header matches the frame's except for the kind.
             Ok((Kind::Reply, reply)) if from == *node => {
                 let name = cluster.as_str().as_bytes();
                 let Some(at) = reply.windows(name.len()).position(|part| part == name) else {
@@ -248,7 +248,7 @@ impl World {
         self.send_stream(from, to, Happening::Request { from, boot, exchange, to, frame });
     }
 
-    /// Sends over a stream, which loses nothing: lost segments make it late, and after `STREAM_TIMEOUT` it is given up.
+    /// Sends over TCP. Lost segments delay delivery, and the connection times out after `STREAM_TIMEOUT`.
     pub(super) fn send_stream(&mut self, from: Node, to: Node, happening: Happening) {
         let mut late = Duration::ZERO;
         let loss = self.network.loss_from(from).max(self.network.loss_from(to));

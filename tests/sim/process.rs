@@ -1,5 +1,4 @@
-//! The process of a host: the gossip half alone, the whole machine with the founding, or for comparison the SWIM engine
-//! with nothing around it.
+//! Models a host's process: gossip alone, the full state machine with bootstrap, or the bare SWIM engine as a baseline.
 
 use std::{
     net::SocketAddr,
@@ -32,7 +31,8 @@ impl Process {
         }
     }
 
-    /// Takes the members whose entries have changed since the last call, those alone that `is_kept`; of a whole machine, all members.
+    /// Returns the members that changed since the last call and pass `is_kept`. For a full state machine, returns all
+    /// members.
     pub(super) fn poll_changed(&mut self, is_kept: impl Fn(MemberStatus) -> bool) -> Vec<Member> {
         match self {
             Self::Gossip(gossip) => {
@@ -59,7 +59,7 @@ impl Process {
         }
     }
 
-    /// The gossip half, if it runs alone: only then may a test change it at will.
+    /// Returns the gossip state if the process runs only gossip. Only then may a test modify it directly.
     pub(super) fn gossip_mut(&mut self) -> Option<&mut Gossip> {
         match self {
             Self::Gossip(gossip) => Some(gossip),
@@ -120,7 +120,7 @@ impl Process {
         }
     }
 
-    /// True if something is due.
+    /// Returns true if a timer is due.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         match self {
             Self::Gossip(gossip) => gossip.poll_timeout().is_some_and(|due| due <= now),
@@ -149,7 +149,7 @@ impl Process {
         }
     }
 
-    /// Changes the keys as a member asks, as the running agent changes its file.
+    /// Applies a gossip key change requested by a member, as the real agent does to its key file.
     pub(super) fn change_keys(&mut self, change: &KeyChange) {
         let Some(gossip) = self.gossip_mut() else { return };
         let mut keyring = gossip.keyring().unwrap().clone();

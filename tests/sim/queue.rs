@@ -1,4 +1,4 @@
-//! The queue of happenings, in the order of time; of two at the same time the one that was queued first comes first.
+//! Queues simulation events in time order. Simultaneous events keep their insertion order.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -8,7 +8,7 @@ use super::network::Happening;
 pub(super) struct Queue {
     /// By time, then by the order in which they were queued.
     happenings: BTreeMap<(Instant, u64), Happening>,
-    /// Number of happenings ever queued.
+    /// Total number of events queued so far.
     queued: u64,
 }
 
@@ -23,7 +23,7 @@ impl Queue {
         Some((at, happening))
     }
 
-    /// Time of the next happening.
+    /// Returns the time of the next event.
     pub(super) fn next_at(&self) -> Option<Instant> {
         self.happenings.first_key_value().map(|((at, _), _)| *at)
     }

@@ -1,4 +1,4 @@
-//! An attacker on the path without a key: records what is sent, and sends it again.
+//! Simulates an on-path attacker without the gossip key, who records packets and replays them.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -10,13 +10,13 @@ use chronik_agent::{
 
 use super::{Node, World, process::Process};
 
-/// Counts of what was sent, and on demand the packets themselves.
+/// Traffic counters and, optionally, the packets themselves.
 #[derive(Default)]
 pub(crate) struct Traffic {
     pub(crate) datagrams: u64,
     /// Bytes in datagrams and streams.
     pub(crate) bytes: u64,
-    /// Moments at which a node did anything.
+    /// Number of node wake-ups.
     pub(crate) wakes: u64,
     /// Datagrams with a coordinate; counted if set.
     pub(crate) coordinates: Option<u64>,
@@ -54,7 +54,7 @@ impl World {
         }
     }
 
-    /// Addresses to which the recorded streams went.
+    /// Returns the destinations of the recorded TCP connections.
     pub(crate) fn dialled(&self) -> impl Iterator<Item = SocketAddr> {
         let tape = self.traffic.tape.iter().flatten();
         tape.filter(|packet| packet.carrier == Carrier::Stream).map(|packet| packet.to)
@@ -83,7 +83,7 @@ impl World {
         answered
     }
 
-    /// Gives a running process other keys.
+    /// Replaces a running process's gossip keys.
     pub(crate) fn set_keyring(&mut self, node: Node, keyring: &Keyring) {
         let gossip = self.hosts[node].process.as_mut().and_then(Process::gossip_mut);
         gossip.expect("gossip runs there alone").set_keyring(keyring.clone());

@@ -1,4 +1,4 @@
-//! Questions to the hosts: their picture of each other, and what they agree on.
+//! Queries the simulated hosts' member lists, and whether they agree.
 
 use std::cell::Cell;
 
@@ -11,7 +11,7 @@ use chronik_agent::{
 use super::{Node, World, history::Change, process::Process};
 
 impl World {
-    /// Adds to the history what has changed in the list that the readers of `node` see.
+    /// Adds the changes in the published member list of `node` to the history.
     pub(super) fn note_changes(&mut self, node: Node) {
         let at = self.now.duration_since(self.start);
         let host = &mut self.hosts[node];
@@ -46,7 +46,7 @@ impl World {
         self.hosts[node].disk.as_ref().unwrap().founding.node_id()
     }
 
-    /// The identity of a node before it has renewed itself.
+    /// Returns a node's identity as it was before any renewal.
     pub(super) fn peer(&self, node: Node) -> Peer {
         let epoch = self.hosts[node].disk.as_ref().unwrap().epoch;
         Peer::new(self.id(node), self.hosts[node].addr, epoch, 0)
@@ -98,8 +98,8 @@ impl World {
     }
 }
 
-/// [`World::all_know_each_other`] as a condition that is checked again and again: each check begins at the node at which
-/// the last one ended, and the condition holds only after all nodes in one go.
+/// Returns [`World::all_know_each_other`] as a condition for repeated checks. Each check resumes at the node where the
+/// last one stopped, and succeeds only if all nodes pass in one go.
 pub(crate) fn come_to_know_each_other(nodes: &[Node]) -> impl Fn(&World) -> bool {
     let doubtful = Cell::new(0);
     move |world| {

@@ -1,5 +1,5 @@
-//! Hosts with the whole machine: a disk that may fail between any two writes, and a server beside the agent that sends
-//! heartbeats, crashes with it and may lose its data.
+//! Simulates hosts that run the full state machine, with a disk that may fail between any two writes, and a local
+//! server that sends heartbeats, crashes with the agent and may lose its data.
 
 use std::{net::SocketAddr, num::NonZeroU16, time::Duration};
 
@@ -20,20 +20,20 @@ use super::{Node, World, network::Happening, process::Process};
 /// Interval of a server's heartbeats.
 const HEARTBEAT: Duration = Duration::from_secs(2);
 
-/// The flags of an agent that founds.
+/// An agent's bootstrap settings.
 #[derive(Clone)]
 pub(crate) struct Plan {
     pub(crate) expect: Option<NonZeroU16>,
     pub(crate) seed_gate: SeedGate,
     pub(crate) admission: Admission,
-    /// Times of a ballot, by `--profile`.
+    /// Ballot timeouts, as set by `--profile`.
     pub(crate) timing: BallotTiming,
     /// `--tag zone=…`.
     pub(crate) zone: Option<&'static str>,
 }
 
 impl Plan {
-    /// `--bootstrap-expect`, and nothing else.
+    /// Returns settings with only `--bootstrap-expect`.
     pub(crate) fn expect(expect: u16) -> Self {
         Self {
             expect: NonZeroU16::new(expect),
@@ -45,14 +45,14 @@ impl Plan {
     }
 }
 
-/// Failures of the disks.
+/// Disk fault settings.
 #[derive(Default)]
 pub(crate) struct Disk {
-    /// Writes out of a thousand that end in a crash before they are durable, and as many again right after.
+    /// Writes per thousand that crash before they are durable. The same number crash just after.
     pub(crate) crashes: u32,
-    /// Mutant: the agent sends before it writes, and crashes between the two.
+    /// Injected bug: the agent sends before it persists, and crashes in between.
     pub(crate) lies: bool,
-    /// Mutant: a wiped disk keeps the node id.
+    /// Injected bug: a wiped disk keeps the node id.
     pub(crate) keeps_id: bool,
 }
 
@@ -65,14 +65,14 @@ impl Disk {
 
 /// A server that sends heartbeats to its agent.
 pub(crate) struct Server {
-    /// Part of its id; grows when it loses its data, because it is another server then.
+    /// Part of the server's id. Increases when it loses its data, because it is then a different server.
     number: u32,
-    /// The cluster of which it holds data.
+    /// The cluster that the server's data belongs to.
     cluster: Option<ClusterId>,
 }
 
 impl Server {
-    /// Makes it another server, which is blank.
+    /// Turns the server into a new one with no data.
     pub(super) fn lose_data(&mut self) {
         self.number += 1;
         self.cluster = None;
@@ -80,21 +80,21 @@ impl Server {
 }
 
 impl World {
-    /// Adds a host with the whole machine, which does not run yet.
+    /// Adds a host with the full state machine, without starting it.
     pub(crate) fn add_server(&mut self, plan: Plan, seeds: Vec<SocketAddr>) -> Node {
         let node = self.add_host("chronik", seeds);
         self.hosts[node].plan = Some(plan);
         node
     }
 
-    /// Adds `count` hosts with the whole machine, each with all of them as its seeds; none runs yet.
+    /// Adds `count` hosts with the full state machine, each with all of them as seeds, without starting them.
     pub(crate) fn add_servers(&mut self, count: usize, expect: u16) -> Vec<Node> {
         let first = self.hosts.len();
         let seeds: Vec<_> = (first..first + count).map(Self::addr_of).collect();
         (0..count).map(|_| self.add_server(Plan::expect(expect), seeds.clone())).collect()
     }
 
-    /// Starts new servers, and waits until they have founded a cluster and have come to rest.
+    /// Starts new servers, and waits until they have bootstrapped a cluster and settled.
     pub(crate) fn found(&mut self, nodes: &[Node], limit: Duration) {
         self.start_all(nodes);
         let founded = self.run_until(limit, |world| {
@@ -105,22 +105,22 @@ impl World {
         self.run_for(Duration::from_secs(30));
     }
 
-    /// Puts a server that sends heartbeats beside an agent that does not run yet.
+    /// Attaches a local server that sends heartbeats to an agent that is not yet running.
     pub(crate) fn attach_server(&mut self, node: Node) {
         self.hosts[node].server = Some(Server { number: 1, cluster: None });
     }
 
-    /// Destroys the data of the server beside this agent; the agent keeps its record.
+    /// Destroys the local server's data. The agent keeps its state.
     pub(crate) fn lose_server_data(&mut self, node: Node) {
         self.hosts[node].server.as_mut().unwrap().lose_data();
     }
 
-    /// Destroys the agent's record and nothing else.
+    /// Destroys only the agent's saved state.
     pub(crate) fn forget_record(&mut self, node: Node) {
         self.hosts[node].disk = None;
     }
 
-    /// Reports to this host that its record cannot be written.
+    /// Reports to the agent that its state cannot be written to disk.
     pub(crate) fn fail_disk(&mut self, node: Node) {
         let now = self.now;
         self.machine_mut(node)
@@ -149,7 +149,7 @@ impl World {
         self.hosts[node].skew_ms = ms;
     }
 
-    /// Makes a new host of a crashed one: a disk that is blank.
+    /// Replaces a crashed host with a new one that has an empty disk.
     pub(crate) fn replace(&mut self, node: Node) {
         let key = self.hosts[node].disk.as_ref().unwrap().founding.key.clone();
         self.wipe(node);
@@ -192,7 +192,7 @@ impl World {
         self.hosts[node].process.as_mut().and_then(Process::machine_mut)
     }
 
-    /// Tells an agent the zone in which a provider sees it.
+    /// Gives an agent the zone that a provider reports for it.
     pub(crate) fn tell_zone(&mut self, node: Node, zone: &str) {
         let now = self.now;
         self.machine_mut(node).unwrap().note_zone(zone, now);
@@ -206,7 +206,7 @@ impl World {
         self.machine(node).quorum()
     }
 
-    /// The decision in one word; `down` if no agent runs.
+    /// Returns the name of the node's decision, or `down` if its agent is not running.
     pub(crate) fn word(&self, node: Node) -> &'static str {
         if !self.runs(node) {
             return "down";
@@ -241,7 +241,7 @@ impl World {
         self.reasons(node).iter().map(Reason::code).collect()
     }
 
-    /// One line a host, for a failing run.
+    /// Describes each host in one line, for failure messages.
     pub(crate) fn describe(&self) -> String {
         let line = |node: Node| {
             let host = &self.hosts[node];

@@ -1,4 +1,4 @@
-//! The imports between the files of a crate, which may form no circle: `use` declarations and paths in the code.
+//! Finds import cycles between a crate's files, from `use` declarations and paths in the code.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,14 +13,15 @@ const RE_EXPORTED: &str = "host";
 /// The files that each file imports from.
 type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-/// The circles among the files below `folder`, in which the crate's `lib.rs` lies: for each the imports that form it.
+/// Returns the import cycles among the files under `folder`, which contains the crate's `lib.rs`, each as the imports
+/// that form it.
 ///
-/// A declaration `mod child;` is no import. Names of the parent make the parent an import of its child, and the other way
-/// round. Tests do not count, if `files` comes without test modules.
+/// A `mod child;` declaration is not an import, but a child's use of its parent's names is, and vice versa. Tests are
+/// ignored if `files` excludes test modules.
 pub(super) fn circles(folder: &str, files: &[(String, String)]) -> Vec<String> {
     let below = |path: &str, folder: &str| path.starts_with(&format!("{folder}/"));
     let files: Vec<_> = files.iter().filter(|(path, _)| below(path, folder)).collect();
-    // A folder with a root of its own is another crate.
+    // A directory with its own `lib.rs` is a different crate.
     let roots = files.iter().filter_map(|(path, _)| path.strip_suffix("/lib.rs"));
     let others: Vec<_> = roots.filter(|root| *root != folder).map(str::to_owned).collect();
     let files: Vec<_> =
@@ -52,7 +53,7 @@ fn child(parent: &str, name: &str) -> String {
     if parent.is_empty() { name.to_owned() } else { format!("{parent}::{name}") }
 }
 
-/// The files that a module imports from, but for its own.
+/// Returns the other files that a module imports from.
 fn imported<'a>(here: &str, text: &str, modules: &Modules<'a>) -> BTreeSet<&'a str> {
     let code = without_test_imports(&code(without_tests(text)));
     let paths = paths(&tokens(&code));
@@ -88,7 +89,8 @@ fn resolve<'p>(
         name if modules.contains_key(&child(here, name)) => child(here, name),
         name => names.get(name)?.clone(),
     };
-    // The root of a crate declares and re-exports. A name that it re-exports of a folder leads there, any other out of it.
+    // A crate root only declares and re-exports. A name re-exported from a directory resolves there; any other is
+    // external.
     if let ("", [name, ..]) = (module.as_str(), rest)
         && !modules.contains_key(*name)
         && !matches!(*name, "self" | "super")
@@ -108,7 +110,7 @@ fn resolve<'p>(
     Some((module, rest))
 }
 
-/// The code without imports that are made for tests alone.
+/// Returns the code without test-only imports.
 fn without_test_imports(code: &str) -> String {
     let mut code = code.to_owned();
     for attribute in TEST_ATTRIBUTES {
@@ -120,7 +122,7 @@ fn without_test_imports(code: &str) -> String {
     code
 }
 
-/// Words, `::`, and every other character by itself.
+/// Splits code into words, `::` and single characters.
 fn tokens(code: &str) -> Vec<&str> {
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
     let mut tokens = Vec::new();
@@ -138,7 +140,7 @@ fn tokens(code: &str) -> Vec<&str> {
     tokens
 }
 
-/// All paths of two names or more, those in braces completed.
+/// Returns all paths with at least two segments, expanding braces.
 fn paths<'a>(tokens: &[&'a str]) -> Vec<Vec<&'a str>> {
     let mut found = Vec::new();
     let mut at = 0;
@@ -151,7 +153,8 @@ fn paths<'a>(tokens: &[&'a str]) -> Vec<Vec<&'a str>> {
     found
 }
 
-/// Adds the paths of the tree that begins at a token, each behind `prefix`; returns the position behind the tree.
+/// Adds the paths of the use tree that starts at a token, each prefixed with `prefix`. Returns the position after the
+/// tree.
 fn add_tree<'a>(
     tokens: &[&'a str],
     mut at: usize,
@@ -242,7 +245,7 @@ fn tests_comments_and_other_crates_are_no_imports() {
     }
 }
 
-/// The circles of a crate with these files.
+/// Returns the import cycles of a crate with the given files.
 fn circles_of(files: &[(&str, &str)]) -> Vec<String> {
     let files: Vec<_> = files.iter().map(|(path, text)| (format!("x/{path}"), (*text).to_owned())).collect();
     circles("x", &files)

@@ -1,4 +1,4 @@
-//! Measures of types: the files over which one is spread, its fields, and fields that others can reach.
+//! Checks types for how many files they span, how many fields they have, and which fields are exposed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ fn join(paths: &BTreeSet<&str>) -> String {
     paths.iter().copied().collect::<Vec<_>>().join(", ")
 }
 
-/// The file that declares the type which an implementation in `path` means: itself, or the nearest parent.
+/// Returns the file that declares the type that an `impl` in `path` refers to: that file, or its nearest ancestor.
 fn home(path: &str, name: &str, declared: &BTreeSet<(&str, String)>) -> String {
     let mut at = path.to_owned();
     loop {
@@ -69,7 +69,7 @@ pub(super) fn reachable(files: &[(String, String)], owners: &[(&str, &str)]) -> 
     found
 }
 
-/// A type that a file declares; the fields of a struct, each with its visibility.
+/// A type declared in a file and, for a struct, its fields with their visibility.
 struct Declaration {
     name: String,
     fields: Vec<String>,
@@ -88,7 +88,7 @@ fn declarations(text: &str) -> Vec<Declaration> {
             name.chars().take_while(|letter| letter.is_alphanumeric() || *letter == '_').collect();
         let has_body = words[at] == "struct" && line.ends_with('{');
         let fields = if has_body { lines.by_ref().take_while(|line| *line != "}").collect() } else { vec![] };
-        // A field begins at the first indentation; deeper lines go on with its type.
+        // A field starts at the first indentation level; deeper lines continue its type.
         let is_field =
             |line: &&str| line.starts_with("    ") && !line.starts_with("     ") && line.contains(':');
         let fields = fields.iter().filter(|line| is_field(line)).map(|line| line.trim().to_owned()).collect();
