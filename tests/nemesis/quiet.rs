@@ -172,7 +172,7 @@ impl Run<'_> {
 
     /// Defects that agents have told of themselves.
     pub(crate) fn panics(&self) -> Vec<String> {
-        let is_one = |line: &&str| line.contains("panicked") || line.contains("defect of the agent");
+        let is_one = |line: &&str| line.contains("panicked") || line.contains("please report");
         let of = |node: &Node| {
             let log = node.agent_log();
             let found = log.lines().find(is_one);

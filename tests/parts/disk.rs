@@ -163,7 +163,7 @@ fn a_full_disk_is_named_with_its_remedy_and_nothing_is_voted_until_there_is_room
     let (said, _) = within(BOUND, || fault(&c));
     let path = c.dir.0.join("state/node.json");
     let expected = format!(
-        "--state-dir {}: cannot write it: No space left on device (os error 28); make room there",
+        "--state-dir {}: cannot write it: No space left on device (os error 28); free some disk space",
         path.display()
     );
     assert!(said.contains(&expected), "{said}");
@@ -181,13 +181,14 @@ fn a_full_disk_is_named_with_its_remedy_and_nothing_is_voted_until_there_is_room
     eprintln!("founded {took:.2?} after there was room");
     within(BOUND, || no_fault(&c));
     assert_ne!(record(), before);
-    assert!(c.log().contains("the record is written: this agent votes again"), "{}", c.log());
+    let recovered = "the state file was written: this agent can vote in bootstrap again";
+    assert!(c.log().contains(recovered), "{}", c.log());
     assert_eq!(c.log().matches("ERROR").count(), 1, "told once, not at every attempt");
     // After the founding, a report that is not on disk is not acknowledged.
     let (filler, before) = (fill(&c), record());
     let (status, detail) = establish(c.http, &cluster, 1);
     assert_eq!(status, 503, "{detail}");
-    assert!(detail.starts_with("not on disk yet: ") && detail.contains("make room there"), "{detail}");
+    assert!(detail.starts_with("not on disk yet: ") && detail.contains("free some disk space"), "{detail}");
     assert_eq!((record(), bootstrap(&c)["established"].as_bool()), (before, Some(false)));
     fs::remove_file(filler).unwrap();
     within(RECOVERED, || if config_index(&c) == 1 { no_fault(&c) } else { Err("not written".to_owned()) });
@@ -202,8 +203,8 @@ fn assert_resets_only_if_written(agent: &Agent) {
     let (filler, before) = (fill(agent), id());
     let (status, detail) = reset().problem();
     assert_eq!(status, 503, "{detail}");
-    assert!(detail.starts_with("not on disk yet: nothing is forgotten: "), "{detail}");
-    assert!(detail.contains("make room there"), "{detail}");
+    assert!(detail.starts_with("not on disk yet: the node was not reset: "), "{detail}");
+    assert!(detail.contains("free some disk space"), "{detail}");
     fs::remove_file(filler).unwrap();
     assert_eq!((id(), bootstrap(agent)["decision"].as_str()), (before, Some("resume")));
     let done = reset();
@@ -237,7 +238,7 @@ fn a_disk_that_is_read_only_broken_or_slow_loses_nothing_that_was_acknowledged()
     assert_eq!(config_index(&c), 2, "what was in doubt is done");
     // The disk is broken, and the agent crashes before it is whole again.
     let broken = Spoiled::new(&c, "error=EIO");
-    assert_refused(&c, &cluster, 3, "Input/output error (os error 5); look at the disk");
+    assert_refused(&c, &cluster, 3, "Input/output error (os error 5); check the disk");
     within(BOUND, || all_say([&a, &b, &c], &ALL));
     c.kill();
     drop(broken);

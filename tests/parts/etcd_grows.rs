@@ -215,7 +215,7 @@ fn without_a_group_key_nobody_is_admitted_by_himself() {
 
     for (name, wanted) in [
         ("nobody", "no agent or member is called \"nobody\""),
-        (&"x".repeat(200), "the name is longer than any that a node has"),
+        (&"x".repeat(200), "the name is too long for a node name"),
     ] {
         let refused = run(["voters", "add", name, "--yes", &follower(&pairs).agent.at()]);
         assert!(refused.code == 1 && refused.error.contains(wanted), "{refused:?}");
@@ -224,7 +224,7 @@ fn without_a_group_key_nobody_is_admitted_by_himself() {
     // The joiner's own agent is no voter's: its wishes are not taken.
     let refused = run(["voters", "add", "d", "--yes", &fourth.agent.at()]);
     assert_eq!(refused.code, 1);
-    assert!(refused.error.contains("say it at one of them"), "{refused:?}");
+    assert!(refused.error.contains("run the command on one of them"), "{refused:?}");
     carry_out(follower(&pairs), &said, "d");
     wait_for_voters(&pairs[0], &["a", "b", "c", "d"], PATIENCE);
 }
@@ -264,7 +264,8 @@ fn a_founder_that_lost_its_disk_votes_again_by_one_command() {
         let (did, took) =
             within(Duration::from_secs(20), || Ok::<_, String>(carry_out(&pairs[1], &said, "c")));
         println!("the command took {took:?}: {did}");
-        assert!(did.starts_with("first remove c, then start the server of c, then give c a vote"), "{did}");
+        let plan = "first remove c, then start the server of c, then promote c to voter";
+        assert!(did.starts_with(plan), "{did}");
         assert!(took < Duration::from_secs(20), "{took:?}");
         assert_eq!(voters(&pairs[0]), Ok(["a", "b", "c"].map(str::to_owned).to_vec()));
         check(writer, &pairs[2]);
@@ -295,7 +296,8 @@ fn who_leaves_for_good_is_no_member_when_it_stops_and_never_the_last() {
     within(PATIENCE, || if healthy(&pairs[2]) == 0 { Ok(()) } else { Err("it does not vote".to_owned()) });
     for (leaver, left) in [(2, &["a", "b"][..]), (1, &["a"][..])] {
         let ended = run(["leave", "--for-good", &pairs[leaver].agent.at()]);
-        assert_eq!((ended.code, ended.out.as_str()), (0, "the agent has left and stops\n"), "{ended:?}");
+        let expected = (0, "the agent has left and is stopping\n");
+        assert_eq!((ended.code, ended.out.as_str()), expected, "{ended:?}");
         assert_eq!(voters(&pairs[0]).unwrap(), left);
         assert_eq!(pairs[leaver].agent.wait_for_end(), 0);
     }
@@ -318,7 +320,7 @@ fn a_lost_majority_is_recovered_by_one_command_and_grows_again() {
     within(PATIENCE, || {
         let early = recover(&pairs[0], &["--i-will-lose-data"]);
         assert_eq!(early.code, 1, "{early:?}");
-        let is_known = early.error.contains("leads, so that no majority is lost");
+        let is_known = early.error.contains("is the leader, so quorum is not lost");
         if is_known { Ok(()) } else { Err(early.error) }
     });
     pairs[1].kill();
@@ -328,7 +330,7 @@ fn a_lost_majority_is_recovered_by_one_command_and_grows_again() {
         if ended.code == 3 { Ok(()) } else { Err(format!("{ended:?}")) }
     });
     let unsaid = recover(&pairs[0], &[]);
-    assert!(unsaid.code == 1 && unsaid.error.contains("say so with --i-will-lose-data"), "{unsaid:?}");
+    assert!(unsaid.code == 1 && unsaid.error.contains("confirm with --i-will-lose-data"), "{unsaid:?}");
     pairs[0].kill_server();
     pairs[0].exec_with(&[]);
     wait_for_voters(&pairs[0], &["a"], PATIENCE);

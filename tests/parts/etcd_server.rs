@@ -81,7 +81,7 @@ fn a_cluster_is_reported_by_itself_and_so_is_a_loss() {
     let trouble = driver["troubles"][0].as_str().unwrap();
     let place = format!("etcd at {}", pairs[2].client());
     assert!(
-        trouble.starts_with(&place) && trouble.contains("start the server, or say with --server"),
+        trouble.starts_with(&place) && trouble.contains("start the server, or set --server to"),
         "{trouble}"
     );
 
@@ -158,7 +158,7 @@ fn a_driver_that_asks_the_server_of_another_agent_says_so() {
     let wrong = ["--server", &format!("etcd={}", pairs[0].client())];
     let lost = Pair::with("d", &cluster::loopback().to_string(), &seeds, &wrong);
     let expected = format!(
-        "etcd at {} is the server beside a: say with --server where the one beside this agent is asked",
+        "etcd at {} is the local server of agent a: point --server at this agent's local server",
         pairs[0].client()
     );
     wait_for_driver(&lost, |driver| driver["troubles"] == json!([expected]));
@@ -247,7 +247,9 @@ fn an_etcd_that_wants_certificates_is_asked_by_tls() {
         let driver = wait_for_driver(&pair, |driver| driver["answers"] == false);
         let trouble = driver["troubles"][0].as_str().unwrap();
         assert!(
-            trouble.contains(&url) && trouble.contains("cannot be asked by TLS") && trouble.contains(name),
+            trouble.contains(&url)
+                && trouble.contains("cannot be reached over TLS")
+                && trouble.contains(name),
             "{trouble}"
         );
         fs::write(file(name), right).unwrap();

@@ -28,7 +28,7 @@ fn a_provider_that_stays_down_is_told_of_once_and_ends_by_what_the_line_says() {
     };
     let (down, _) = within(BOUND, || line("provider-failed"));
     assert!(down.contains("provider static has failed 3 times in a row") && down.contains("seed.invalid"));
-    assert!(down.contains("mend that") && down.contains("`systemctl reload chronik-agent`"), "{down}");
+    assert!(down.contains("fix the cause") && down.contains("`systemctl reload chronik-agent`"), "{down}");
     fs::write(hosts, "127.0.0.1 localhost seed.invalid\n").unwrap();
     // The unit's ExecReload.
     agent.signal("HUP");

@@ -193,7 +193,7 @@ fn more_voters_are_admitted_where_they_are_wanted_and_leave_for_good() {
     hosts[3..].iter_mut().for_each(Host::exec);
     hosts[0].wait_for_voters(&["a", "b", "c", "d", "e"]);
     let ended = run(["leave", "--for-good", &hosts[4].agent.at()]);
-    assert_eq!((ended.code, ended.out.as_str()), (0, "the agent has left and stops\n"), "{ended:?}");
+    assert_eq!((ended.code, ended.out.as_str()), (0, "the agent has left and is stopping\n"), "{ended:?}");
     hosts[0].wait_for_voters(&["a", "b", "c", "d"]);
     check(writer, &hosts[3]);
 }

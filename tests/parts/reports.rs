@@ -40,7 +40,7 @@ fn an_address_that_comes_late_is_taken_over() {
     let network = apart("true");
     let network: Vec<&str> = network.iter().map(String::as_str).collect();
     let agent = Agent::launch_by(&network, Dir::new(), &["--node-name", "late", "--http", "unix:DIR/api"]);
-    await_line(&agent, "this host has no address that others could reach: give it one");
+    await_line(&agent, "this host has no address that others could reach: assign one");
     let script = "ip link add eth0 type veth peer name far; ip link set far up; ip link set eth0 up; \
                   ip addr add 203.0.113.9/24 dev eth0";
     let beside = ["--net", "--target", &agent.pid().to_string(), "sh", "-ec", script].map(str::to_owned);
@@ -81,7 +81,7 @@ fn a_firewall_that_lets_nothing_out_is_named() {
             if ended.code == code && ended.out.contains(wanted) { Ok(()) } else { Err(ended.out) }
         });
     };
-    reached(1, "first reaches second by TCP alone: open the port for UDP, both ways.");
+    reached(1, "first reaches second only over TCP: open the port for UDP in both directions.");
     nft("delete table t");
     reached(0, "Each of 2 agents reaches all others by UDP and TCP.");
 }
