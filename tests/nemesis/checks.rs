@@ -1,4 +1,4 @@
-//! The checks that must hold over all that was said and done in a program, whatever it was.
+//! Checks the invariants that must hold over the history of any fault program.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,10 @@ use crate::{
     writes::Write,
 };
 
-/// Time in which all have heard of a server's start: a second, and the time of a fault of the network.
+/// Time for all agents to learn of a server's start: a second, plus an allowance for a network fault.
 const TOLD_MS: u64 = 3_000;
 
-/// All that is known of a program that has run.
+/// The complete record of a fault program's run.
 #[derive(Debug)]
 pub(crate) struct Account<'a> {
     pub(crate) program: &'a Program,
@@ -22,13 +22,14 @@ pub(crate) struct Account<'a> {
 }
 
 impl Account<'_> {
-    /// All answers of agents of the cluster that the program is about.
+    /// Returns all responses from agents of the cluster under test.
     fn answers(&self) -> impl Iterator<Item = (&Event, &Said)> {
         let answers = self.events.iter().filter_map(|event| Some((event, event.said()?)));
         answers.filter(|(_, said)| said.name == "nemesis")
     }
 
-    /// The clusters that servers were told to create or to resume, with their founders and the first answer that says so.
+    /// Returns the clusters that servers were told to bootstrap or resume, with their founders and the first such
+    /// response.
     fn foundings(&self) -> BTreeMap<(String, Vec<String>), &Event> {
         let mut found = BTreeMap::new();
         for (event, said) in self.answers() {
@@ -41,46 +42,47 @@ impl Account<'_> {
         found
     }
 
-    /// The founding, where there is exactly one.
+    /// Returns the initial configuration, if there is exactly one.
     pub(crate) fn founding(&self) -> Option<Founding> {
         let found: Vec<_> = self.foundings().into_keys().collect();
         let [(cluster, founders)] = &found[..] else { return None };
         Some(Founding { cluster: cluster.clone(), founders: founders.iter().cloned().collect() })
     }
 
-    /// True if any is told.
+    /// Returns true if any server was told to bootstrap or resume a cluster.
     pub(crate) fn is_founded(&self) -> bool {
         !self.foundings().is_empty()
     }
 
-    /// The agents that ever spoke under the cluster's name.
+    /// Returns the ids of all agents that ever responded under the cluster's name.
     pub(crate) fn ids(&self) -> BTreeSet<&String> {
         self.answers().map(|(_, said)| &said.id).collect()
     }
 
-    /// True if the assumption is broken under which no two clusters are founded: at most 2N - 1 servers, each with one record
-    /// that is kept. A record that was rolled back, or exists twice, may have voted otherwise than it knows.
+    /// Returns true if the run broke the assumption that rules out split brain: at most 2N - 1 servers, each with one
+    /// durable state file. State that was rolled back or duplicated may have cast votes that it does not record.
     pub(crate) fn may_found_twice(&self) -> bool {
         let votes_may_be_lost =
             self.acts.iter().any(|act| act.part == Part::Agent && act.what != What::Wiped);
         votes_may_be_lost || self.ids().len() > 2 * self.program.expect - 1
     }
 
-    /// True if a later start of the same server was seen: its data is from a backup.
+    /// Returns true if a later start of the same server was observed, so that its data is from a backup.
     pub(crate) fn knows_later(&self, last: &Counted) -> bool {
         let is_later =
             |start: &Start| start.counted.server == last.server && start.counted.number > last.number;
         self.events.iter().any(|event| matches!(&event.what, Seen::Started(start) if is_later(start)))
     }
 
-    /// True if a later start of the same server was counted, and may never have come: its agent refused it in the last moment.
+    /// Returns true if a later start of the same server was counted but may not have happened, because its agent
+    /// refused it at the last moment.
     pub(crate) fn may_know_later(&self, last: &Counted) -> bool {
         let is_later = |counted: &Counted| counted.server == last.server && counted.number > last.number;
         self.acts.iter().filter_map(|act| act.counted.as_ref()).any(is_later)
     }
 
-    /// True if the first agent here lived long enough after a start of this server to tell the others of it, and no copy of that
-    /// agent has told them of the server beside itself since.
+    /// Returns true if the host's first agent ran long enough after a start of this server to gossip it, and no copy of
+    /// that agent has since announced its own local server.
     pub(crate) fn is_told(&self, host: usize, server: &str) -> bool {
         if self.acts.iter().any(|act| act.part == Part::Agent && act.what == (What::Copied { from: host })) {
             return false;
@@ -105,7 +107,7 @@ impl Account<'_> {
         founding.iter().flat_map(|founding| &founding.founders).filter_map(|id| self.host_of(id)).collect()
     }
 
-    /// All checks of the history.
+    /// Runs all checks on the history, and returns the violations.
     pub(crate) fn findings(&self) -> Vec<String> {
         let mut findings = self.two_foundings();
         findings.extend(self.blank_starts());
@@ -117,7 +119,7 @@ impl Account<'_> {
     fn two_foundings(&self) -> Vec<String> {
         let found = self.foundings();
         let clusters: BTreeSet<&String> = found.keys().map(|(cluster, _)| cluster).collect();
-        // One cluster with two sets of founders is never right; two clusters are where the assumption is broken.
+        // One cluster with two sets of founders is always wrong; two clusters are excused if the assumption is broken.
         let is_excused = clusters.len() == found.len() && self.may_found_twice();
         if found.len() < 2 || is_excused {
             return Vec::new();
@@ -126,7 +128,7 @@ impl Account<'_> {
         vec![format!("two foundings were told:\n{}", told.join("\n"))]
     }
 
-    /// Starts of blank servers that had lost data, as if they had not.
+    /// Finds servers that had lost their data but were started as members.
     fn blank_starts(&self) -> Vec<String> {
         let seats = self.seats();
         let mut findings = Vec::new();
@@ -135,10 +137,11 @@ impl Account<'_> {
             let before = |act: &&Act| act.at < event.at && act.host == event.host;
             let is_lost =
                 self.acts.iter().filter(before).any(|act| act.part == Part::Server && act.held_data);
-            // A record of the time before its server began knows nothing of what is lost: the page on trust says so.
+            // Agent state from before the server's first start cannot know of the loss, as the documented trust model
+            // states.
             let knows = |act: &Act| act.part == Part::Server || !matches!(act.what, What::RolledBack { .. });
             let is_known = self.acts.iter().filter(before).all(knows);
-            // A server that joins is blank, and refused by the members until somebody adds it.
+            // A joining server has no data, and the members refuse it until it is added.
             let is_member =
                 start.state == "new" || seats.contains(&event.host) && start.members <= seats.len();
             if start.was_blank && is_lost && is_member && is_known && !start.beside_blank {
@@ -148,12 +151,12 @@ impl Account<'_> {
         findings
     }
 
-    /// The hosts at which these ids were ever seen: a server is one voter, whichever agent stands beside it.
+    /// Returns the hosts on which these ids were ever seen: a server is one voter, whichever agent it has.
     fn places(&self, ids: &BTreeSet<String>) -> BTreeSet<usize> {
         self.answers().filter(|(_, said)| ids.contains(&said.id)).map(|(event, _)| event.host).collect()
     }
 
-    /// Two agents that claim a quorum at one time, of voters that have none in common.
+    /// Finds pairs of agents that simultaneously claim a quorum of disjoint voters.
     fn two_quorums(&self) -> Vec<String> {
         let mut now: BTreeMap<usize, &Event> = BTreeMap::new();
         let mut findings = Vec::new();
@@ -183,7 +186,7 @@ impl Account<'_> {
         findings
     }
 
-    /// Agents that ended by themselves.
+    /// Finds agents that exited unexpectedly.
     fn ends(&self) -> Vec<String> {
         let full = |event: &Event| {
             self.program.steps.iter().any(|step| {
@@ -197,7 +200,7 @@ impl Account<'_> {
         let mut findings = Vec::new();
         for event in self.events {
             let Seen::AgentEnded(how) = &event.what else { continue };
-            // It cannot start where its record cannot be written: exit code 1, and the state directory is named.
+            // An agent cannot start if it cannot write its state: it exits with code 1 and names the state directory.
             let is_documented = full(event) && how.contains("exit status: 1,") && how.contains("state");
             if !is_documented {
                 findings.push(format!("an agent ended by itself: {event}"));
@@ -206,7 +209,7 @@ impl Account<'_> {
         findings
     }
 
-    /// Acknowledged writes that are gone though the program did not destroy them; `keys` is what is there.
+    /// Finds acknowledged writes that are missing although no fault destroyed them; `keys` are the keys that exist.
     pub(crate) fn lost_writes(&self, writes: &[Write], keys: &BTreeSet<String>) -> Vec<String> {
         let missing = writes.iter().filter(|write| !keys.contains(&write.key));
         let inexcusable: Vec<_> = missing.filter(|write| !self.is_excused(write)).collect();
@@ -218,9 +221,9 @@ impl Account<'_> {
         )]
     }
 
-    /// True if the program itself made it possible that this write is lost: a majority of its disks was destroyed after it, or
-    /// so many were rolled back to before it that they could elect, with those that need not have had it, a leader without it.
-    /// A disk that is merely empty elects nobody: its server is not started.
+    /// Returns true if the faults explain the loss of this write: a majority of the disks was destroyed after it, or
+    /// enough were rolled back to before it to elect a leader without it, together with servers that need not have had
+    /// it. An empty disk takes no part in an election, because its server is not started.
     fn is_excused(&self, write: &Write) -> bool {
         let seats = self.seats();
         let majority = seats.len() / 2 + 1;
@@ -238,8 +241,8 @@ impl Account<'_> {
         destroyed >= majority || (has_rolled && without >= majority)
     }
 
-    /// True if enough servers keep their data that etcd should answer. One whose log was rolled back may rightly refuse to go on:
-    /// etcd panics where its leader has told it more than it has.
+    /// Returns true if enough servers have kept their data for etcd to respond. A server whose log was rolled back may
+    /// rightly refuse to run: etcd panics if the leader's commit index exceeds its log.
     pub(crate) fn should_answer(&self) -> bool {
         let seats = self.seats();
         let is_whole = |host: &&usize| {
@@ -248,7 +251,7 @@ impl Account<'_> {
         !seats.is_empty() && seats.iter().filter(is_whole).count() > seats.len() / 2
     }
 
-    /// Clusters, by etcd's own id, that have acknowledged writes.
+    /// Reports a violation if more than one cluster, by etcd's cluster id, has acknowledged writes.
     pub(crate) fn two_clusters(&self, writes: &[Write]) -> Vec<String> {
         let mut first: BTreeMap<&String, &Write> = BTreeMap::new();
         for write in writes {
@@ -288,7 +291,7 @@ mod tests {
         Event { at, host, what: Seen::Said(Box::new(said)) }
     }
 
-    /// A cluster of three, founded at once.
+    /// Returns the history of a three-node cluster that bootstrapped immediately.
     fn founded() -> Vec<Event> {
         (0..3).map(|host| said(1, host, &ALL, "k", &ALL)).collect()
     }

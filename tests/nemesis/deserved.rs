@@ -1,4 +1,4 @@
-//! The state that a host deserves once all is quiet: from what the program did to its disks alone.
+//! Derives each host's expected final state solely from what the fault program did to its disks.
 
 use std::collections::BTreeSet;
 
@@ -8,14 +8,14 @@ use crate::{
     program::Part,
 };
 
-/// The one founding of a program: the cluster, and its founders' agents.
+/// The initial configuration of a run: the cluster id and its founders' agent ids.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Founding {
     pub(crate) cluster: String,
     pub(crate) founders: BTreeSet<String>,
 }
 
-/// A host's truth: its disks as they are, and what was done to them.
+/// The ground truth about a host: the state of its disks, and the faults applied to them.
 #[derive(Debug)]
 pub(crate) struct Truth<'a> {
     pub(crate) host: usize,
@@ -24,16 +24,16 @@ pub(crate) struct Truth<'a> {
     pub(crate) holds_data: bool,
     /// True if that data is from before its server's last start.
     pub(crate) is_old: bool,
-    /// True if it is from before a start that was counted, and of which nobody can tell whether it came.
+    /// True if the data predates a start that was counted but may not have happened.
     pub(crate) may_be_old: bool,
-    /// True if others know which agent stood beside that data first.
+    /// True if other agents know which agent this data first belonged to.
     pub(crate) is_told: bool,
     pub(crate) acts: &'a [Act],
-    /// True if the program ended the server or filled its disk: perhaps after it had begun and before it had written anything.
+    /// True if the program stopped the server or filled its disk, possibly between its start and its first write.
     pub(crate) may_have_begun: bool,
     /// True if no server holds data any more.
     pub(crate) all_blank: bool,
-    /// Servers of the quorum that can be there: voters whose agent, or whose data beside another agent, is left.
+    /// True if a majority of the voters remains: those that still have their agent, or their data with another agent.
     pub(crate) has_quorum: bool,
 }
 
@@ -42,23 +42,23 @@ impl Truth<'_> {
         self.acts.iter().filter(move |act| act.host == self.host && act.part == part)
     }
 
-    /// True if data of the server is gone: its directory was emptied when it held some, and is empty.
+    /// Returns true if the server's directory was wiped while it held data, and is still empty.
     fn has_lost_data(&self) -> bool {
         !self.holds_data && self.acts(Part::Server).any(|act| act.held_data)
     }
 
-    /// True if the agent's record is an older one of its own: it may have forgotten that its server had begun.
+    /// Returns true if the agent's state was rolled back, so that it may have forgotten that its server had started.
     fn may_have_forgotten(&self) -> bool {
         self.acts(Part::Agent).any(|act| matches!(act.what, What::RolledBack { .. }))
     }
 
-    /// True if the agent never had another record than its own last one: it knows how often its server was started.
+    /// Returns true if the agent's state was never lost or replaced, so that it knows how often its server was started.
     fn has_whole_record(&self) -> bool {
         self.acts(Part::Agent).next().is_none()
     }
 }
 
-/// Judges an agent's answer by its host's truth.
+/// Checks an agent's response against the ground truth about its host.
 pub(crate) fn judge(truth: &Truth<'_>, founding: &Founding, said: &Said) -> Result<(), String> {
     let wrong = |deserved: &str| {
         let told: Vec<_> = said.reasons.iter().map(|(code, _)| code).collect();
@@ -69,8 +69,8 @@ pub(crate) fn judge(truth: &Truth<'_>, founding: &Founding, said: &Said) -> Resu
     let of_cluster = said.cluster.as_ref() == Some(&founding.cluster);
     let lost = said.decision == "wait" && said.has("server_state_lost");
     let is_well = match (is_founder, truth.holds_data) {
-        // Data from a backup lacks what its server has acknowledged since. Where the agent's record is gone or old, too, the others
-        // know of the last start only if they were told of it in time.
+        // Data from a backup lacks the writes acknowledged since. If the agent's state is also lost or old, the other
+        // agents know of the last start only if it was gossiped in time.
         (_, true) if truth.is_old => {
             let is_told = said.decision == "wait" && said.has("server_state_old");
             is_told || (!truth.has_whole_record() && said.decision == starts)
@@ -78,17 +78,17 @@ pub(crate) fn judge(truth: &Truth<'_>, founding: &Founding, said: &Said) -> Resu
         (_, true) if truth.may_be_old && said.has("server_state_old") => said.decision == "wait",
         (true, true) => said.decision == starts,
         (true, false) if truth.has_lost_data() && !truth.all_blank => {
-            // An older record may be of the time before its server began: told to initialise as if it were new. It stands
-            // in the page on trust that a record which was restored is not found out.
+            // Rolled-back agent state may predate the server's first start, so the server is told to bootstrap as if it
+            // were new. The documented trust model states that restored state is not detected.
             lost || (truth.may_have_forgotten() && !said.established && said.decision == "bootstrap")
         }
-        // It begins at once, and then it holds data. One that was killed between the two cannot be told from one whose data is
-        // lost, and is not started while others have begun.
+        // A founder normally starts at once and then holds data. One that was killed in between is indistinguishable
+        // from one that lost its data, and is held back if others have started.
         (true, false) => {
             (!said.established && said.decision == "bootstrap") || (truth.may_have_begun && lost)
         }
-        // A new agent beside the data of a voter is that voter, as far as the others know whose data it is; else it starts as one that
-        // joins, with its data.
+        // A new agent with a voter's data becomes that voter if the others know whose data it is; otherwise the server
+        // joins with its data.
         (false, true) if truth.is_seat => {
             said.decision == starts || (!truth.is_told && said.decision == "join")
         }

@@ -1,4 +1,4 @@
-//! The two directories of a host, on small disks of their own in memory, and all that the program did to them.
+//! Keeps a host's state and data directories on small tmpfs disks, and applies disk faults to them.
 
 use std::{
     fs, io,
@@ -11,10 +11,10 @@ use crate::{history::Counted, program::Part};
 
 /// Size of an agent's disk.
 const AGENT_SIZE: &str = "4m";
-/// Size of a server's: etcd takes 128 MB for its log at once.
+/// Size of a server's disk: etcd preallocates 128 MB for its log.
 const SERVER_SIZE: &str = "220m";
 
-/// The mark of a state that is another host's.
+/// Name of the marker file in a state directory that was copied from another host.
 const COPY: &str = "copy-of-another";
 
 /// The disks of a host.
@@ -23,12 +23,12 @@ pub(crate) struct Disks {
     root: PathBuf,
 }
 
-/// A directory's loss of something that it held, by the program.
+/// A fault that destroyed the contents of a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Act {
     pub(crate) at: u64,
     pub(crate) host: usize,
-    /// Never both: each directory has its own.
+    /// The affected directory; never `Both`, since each directory gets its own entry.
     pub(crate) part: Part,
     pub(crate) what: What,
     /// True if the server's directory held data of etcd.
@@ -37,11 +37,11 @@ pub(crate) struct Act {
     pub(crate) counted: Option<Counted>,
 }
 
-/// The loss itself.
+/// The way in which a directory's contents were lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum What {
     Wiped,
-    /// Replaced by its own copy of an earlier moment.
+    /// Replaced by an earlier backup of itself.
     RolledBack {
         taken: u64,
     },
@@ -91,14 +91,14 @@ impl Disks {
         fs::remove_dir_all(self.dir(part)).ok();
     }
 
-    /// Takes a copy, beside the disks.
+    /// Makes a backup outside the small disks.
     pub(crate) fn back_up(&self, part: Part, name: &str) {
         let copy = self.root.join(name);
         fs::remove_dir_all(&copy).ok();
         copy_tree(&self.dir(part), &copy).unwrap();
     }
 
-    /// Puts a copy in place of what is there, and makes room for it.
+    /// Replaces a directory with a backup, freeing disk space first.
     pub(crate) fn restore(&self, part: Part, name: &str) -> io::Result<()> {
         self.wipe(part);
         self.free(part);
@@ -107,7 +107,8 @@ impl Disks {
         copied
     }
 
-    /// Puts another host's state in place of this one's. It bears a mark, also where it is backed up and restored.
+    /// Replaces this host's agent state with another host's. The copy gets a marker file, which survives backup and
+    /// restore.
     pub(crate) fn take_state_of(&self, other: &Self) -> io::Result<()> {
         self.wipe(Part::Agent);
         self.free(Part::Agent);
@@ -120,7 +121,7 @@ impl Disks {
         self.state().join(COPY).exists()
     }
 
-    /// Leaves no byte free.
+    /// Fills the disk completely.
     pub(crate) fn fill(&self, part: Part) {
         let mut filler = fs::File::create(self.filler(part)).unwrap();
         for size in [1 << 20, 1 << 12] {
@@ -137,7 +138,7 @@ impl Disks {
     }
 }
 
-/// Copies files and folders; sockets and what etcd only keeps in advance stay behind.
+/// Copies a directory tree, skipping sockets and etcd's preallocated files.
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     let Ok(entries) = fs::read_dir(from) else { return Ok(()) };
     fs::create_dir_all(to)?;

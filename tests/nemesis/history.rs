@@ -1,4 +1,4 @@
-//! All that was said and done, in the order of its times.
+//! Records the history of a run: timestamped observations and actions.
 
 use std::{
     collections::BTreeSet,
@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::{awaiting::now, http::ask_agent};
 
-/// Pause between two looks at one agent.
+/// Interval between polls of one agent.
 const LOOK_EVERY: Duration = Duration::from_millis(150);
 
 /// Something that was seen or done, and when.
@@ -24,27 +24,27 @@ pub(crate) struct Event {
     pub(crate) what: Seen,
 }
 
-/// A sight of a host.
+/// An observation of a host, or an action on it.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Seen {
-    /// Its agent answers otherwise than before.
+    /// The agent's response changed.
     Said(Box<Said>),
     /// Its agent does not answer.
     Silent,
     /// A server was started by `exec`.
     Started(Start),
-    /// A process ended by itself: its exit code, and the end of its log.
+    /// A process exited unexpectedly: its exit status and the last line of its log.
     AgentEnded(String),
     ServerEnded(String),
-    /// A step of the program, or of the operator who mends what it left.
+    /// A step of the fault program, or a repair by the operator.
     Done(String),
 }
 
-/// An agent's answer, as far as it is checked.
+/// The parts of an agent's responses that are checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Said {
     pub(crate) id: String,
-    /// The name under which it gossips.
+    /// The cluster name that the agent gossips under.
     pub(crate) name: String,
     pub(crate) decision: String,
     pub(crate) cluster: Option<String>,
@@ -62,7 +62,7 @@ pub(crate) struct Quorum {
     pub(crate) alive: BTreeSet<String>,
 }
 
-/// A server's last start, as `exec` notes it beside the data. Numbers of one server grow.
+/// A server's last start, as `exec` records it in the data directory. The counter increases with each start.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Counted {
     pub(crate) server: String,
@@ -80,12 +80,12 @@ pub(crate) struct Start {
     pub(crate) cluster: String,
     /// Number of members in `--initial-cluster`.
     pub(crate) members: usize,
-    /// True if the other hosts' servers were all blank at some moment of the last seconds.
+    /// True if every host's server had no data at some point in the last few seconds.
     pub(crate) beside_blank: bool,
 }
 
 impl Event {
-    /// The answer that it is.
+    /// Returns the agent's response, if this event is one.
     pub(crate) fn said(&self) -> Option<&Said> {
         if let Seen::Said(said) = &self.what { Some(said) } else { None }
     }
@@ -173,7 +173,7 @@ impl fmt::Display for Event {
     }
 }
 
-/// Looks at one agent again and again, until told to stop; sends what is new.
+/// Polls one agent until told to stop, and sends an event for each change.
 pub(crate) fn watch(
     host: usize,
     socket: &Path,
@@ -181,7 +181,7 @@ pub(crate) fn watch(
     stop: &Receiver<()>,
     events: &SyncSender<Event>,
 ) {
-    // Silence from the first look on is news: what the agent said last may be from before its end.
+    // Report even an initial lack of response: the agent's last recorded response may be from before it exited.
     let mut last = None;
     while stop.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
         let what = look(socket).map_or(Seen::Silent, |said| Seen::Said(Box::new(said)));
@@ -195,7 +195,7 @@ pub(crate) fn watch(
     }
 }
 
-/// An agent's answer now.
+/// Polls an agent once.
 pub(crate) fn look(socket: &Path) -> Result<Said, String> {
     let get = |path: &str| match ask_agent(socket, "GET", path, "") {
         Ok((200, answer)) => Ok(answer),

@@ -1,4 +1,4 @@
-//! The plainest client: one request over one connection, with a bound.
+//! A minimal HTTP client: one request per connection, with a timeout.
 
 use std::{
     io::{Read, Write},
@@ -32,7 +32,7 @@ pub(crate) fn ask_etcd(addr: SocketAddr, path: &str, body: &str) -> Answer {
     exchange(stream, "POST", path, body)
 }
 
-/// HTTP/1.0, so that no answer comes in chunks.
+/// Sends a request and reads the response, using HTTP/1.0 to avoid chunked encoding.
 fn exchange(mut stream: impl Read + Write, method: &str, path: &str, body: &str) -> Answer {
     let head = format!("{method} {path} HTTP/1.0\r\nHost: localhost\r\nContent-Type: application/json\r\n");
     let mut text = String::new();

@@ -1,5 +1,6 @@
-//! Lives of clusters whose agents know their servers. In each chapter a member joins, dies or loses what it had, while all else goes
-//! wrong beside it. Then an operator does what the agents ask for, and all that live must vote, with all that was acknowledged.
+//! Runs lifecycle scenarios on clusters whose agents have drivers. In each phase a member joins, fails or loses its
+//! data while other faults occur. An operator then follows the agents' advice, after which every live host must be a
+//! voter and hold all acknowledged writes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,16 +28,17 @@ use crate::{
 const FOUNDERS: usize = 3;
 const HOSTS: usize = 7;
 const CHAPTERS: usize = 3;
-/// Milliseconds of a chapter in which faults begin, and the longest of them: agents replace only who is gone for longer.
+/// Milliseconds of a phase in which faults begin, and the longest fault: agents only replace a voter that is gone for
+/// longer.
 const ACTIVE_MS: u64 = 5_000;
 const LONGEST_MS: u64 = 4_000;
-/// Kinds of faults that destroy nothing: cuts, restarts, pauses and losses.
+/// The non-destructive kinds of fault: partitions, restarts, pauses and packet loss.
 const HARMLESS: [u8; 5] = [0, 1, 2, 3, 11];
-/// Time for a cluster to be whole again once nothing disturbs it: a dead member is replaced after twelve seconds, and several join one
-/// after the other.
+/// Timeout for a cluster to recover once faults stop: a dead member is replaced after twelve seconds, and new members
+/// join one at a time.
 const REPAIRED: Duration = Duration::from_secs(75);
 
-/// A life, drawn from a seed.
+/// A lifecycle scenario, generated from a random seed.
 #[derive(Debug)]
 pub(crate) struct Life {
     /// The hosts; those after the founders come later.
@@ -50,18 +52,18 @@ struct Chapter {
     steps: Vec<Step>,
 }
 
-/// A change of members; which, is drawn when it comes.
+/// A membership change. The affected host is chosen when it happens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {
-    /// As many new hosts come at once.
+    /// This many new hosts start at once.
     Join(usize),
-    /// A server's disk is lost, on a host that lives.
+    /// A server's disk is lost while its host stays up.
     LoseDisk,
-    /// A host dies for good, and a new one takes its name and address, or comes beside the others.
+    /// A host fails permanently, and a new one either takes its name and address or joins with its own.
     Die { is_reborn: bool },
-    /// A host's disks are set back to an earlier moment.
+    /// A host's disks are restored from an earlier backup.
     Restore,
-    /// All but one die at once, and come back as new ones.
+    /// All hosts but one fail at once, and return with empty disks.
     LoseMajority,
 }
 
@@ -96,7 +98,7 @@ impl Chapter {
             Change::LoseMajority,
         ];
         let change = *changes.choose(rng).unwrap();
-        // An operator gives a majority up in quiet, not while it may come back.
+        // An operator only abandons a lost majority when no other fault is active, not while it may return.
         let faults = if change == Change::LoseMajority { 0 } else { rng.random_range(0..4) };
         let mut steps: Vec<Step> = (0..faults)
             .map(|_| {
@@ -122,7 +124,7 @@ impl fmt::Display for Life {
     }
 }
 
-/// Lives a life in a folder of its own; fails with its findings and its history.
+/// Runs a scenario in its own directory; on failure, prints the violations and the history.
 pub(crate) fn live(life: &Life, place: &Path) {
     print!("{life}");
     let (events, incoming) = mpsc::sync_channel(10_000);
@@ -146,7 +148,7 @@ pub(crate) fn live(life: &Life, place: &Path) {
 struct Cluster<'a> {
     run: Run<'a>,
     living: BTreeSet<usize>,
-    /// All that was acknowledged and must be there.
+    /// All acknowledged writes that must still exist.
     writes: Vec<Write>,
     /// The command that the operator waits for.
     at_work: Option<(usize, Child)>,
@@ -155,7 +157,7 @@ struct Cluster<'a> {
 }
 
 impl Cluster<'_> {
-    /// Returns what is wrong at the end of this chapter.
+    /// Runs one phase, and returns the violations at its end.
     fn live_through(&mut self, chapter: &Chapter, events: &SyncSender<Event>) -> Vec<String> {
         let threads = Threads::start(&self.run, events);
         self.run.note(0, format!("{:?}, while {:?} live", chapter.change, self.living));
@@ -165,7 +167,7 @@ impl Cluster<'_> {
         let mut wrong = self.repair();
         let writes = threads.stop();
         self.run.tend();
-        // Writes that only those had that are given up are gone.
+        // Writes held only by the abandoned majority are lost.
         if chapter.change != Change::LoseMajority {
             self.writes.extend(writes);
         }
@@ -175,7 +177,7 @@ impl Cluster<'_> {
         wrong
     }
 
-    /// Returns the hosts that come back as new ones.
+    /// Applies a membership change; returns the hosts that will return with empty disks.
     fn begin(&mut self, change: Change) -> BTreeSet<usize> {
         let living: Vec<usize> = self.living.iter().copied().collect();
         let one = *living.choose(&mut self.rng).unwrap();
@@ -213,13 +215,13 @@ impl Cluster<'_> {
         BTreeSet::new()
     }
 
-    /// New hosts come, as long as there are some.
+    /// Starts up to `count` new hosts, as far as unused ones remain.
     fn join(&mut self, count: usize) {
         let new: Vec<usize> = (0..HOSTS).filter(|host| !self.living.contains(host)).take(count).collect();
         new.into_iter().for_each(|host| self.set_up(host));
     }
 
-    /// Starts a new host at this place, with empty disks.
+    /// Starts a new host with this index and empty disks.
     fn set_up(&mut self, host: usize) {
         let node = &mut self.run.nodes[host];
         node.disks.wipe(Part::Agent);
@@ -235,7 +237,7 @@ impl Cluster<'_> {
         self.run.note(host, "dies for good");
     }
 
-    /// Gives all others up, as the page on etcd says.
+    /// Recovers the cluster from one host and abandons the others, as the etcd documentation describes.
     fn recover(&mut self, kept: usize) {
         let node = format!("h{kept}");
         let words = ["voters", "recover", "--keep", &node, "--yes", "--timeout", "1s", "--i-will-lose-data"];
@@ -252,7 +254,7 @@ impl Cluster<'_> {
         self.run.nodes[kept].kill(Part::Server);
     }
 
-    /// The program, told to ask the agent of this host.
+    /// Builds a CLI command that talks to this host's agent.
     fn command(&self, host: usize, words: &[&str]) -> Command {
         let mut command = Command::new(AGENT);
         command.args(words).arg("--http").arg(format!("unix:{}", self.run.nodes[host].socket().display()));
@@ -260,7 +262,7 @@ impl Cluster<'_> {
         command
     }
 
-    /// Does what the agents ask for, until all that live vote; returns what is wrong when the time is up.
+    /// Follows the agents' advice until all live hosts are voters; returns the problems that remain at the timeout.
     fn repair(&mut self) -> Vec<String> {
         let begin = now();
         loop {
@@ -273,7 +275,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// One thing at a time, as one person does.
+    /// Runs at most one repair command at a time, as a single operator would.
     fn operate(&mut self) {
         if let Some((host, child)) = &mut self.at_work {
             let Some(status) = child.try_wait().unwrap() else { return };
@@ -293,7 +295,7 @@ impl Cluster<'_> {
                 self.commands += 1;
                 return;
             }
-            // Etcd alone knows of a backup that is hardly older than its end, if its agent was set back as well.
+            // If the agent's state was also restored, only etcd itself can detect a very recent backup.
             let is_behind = self.run.nodes[host].server_log().contains("] is out of range [lastIndex(");
             if said.has("removed_voter") || said.has("server_state_old") || is_behind {
                 self.run.nodes[host].forget_server();
@@ -303,7 +305,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// Looks whether exactly those vote that live, by the word of each.
+    /// Checks that every live host reports exactly the live hosts as voters.
     fn judge(&self) -> Vec<String> {
         let wanted: BTreeMap<String, bool> =
             self.living.iter().map(|host| (format!("h{host}"), true)).collect();
@@ -329,13 +331,13 @@ impl Cluster<'_> {
         self.living.iter().filter_map(wrong).collect()
     }
 
-    /// Looks at each server for all that was ever acknowledged.
+    /// Checks that every server has all acknowledged writes.
     fn judge_writes(&mut self) -> Vec<String> {
         let mut findings = Vec::new();
         for host in self.living.clone() {
             let begin = now();
             let mut read = writes::read(host);
-            // One that has just changed its leader may refuse.
+            // A server may refuse reads just after a leader change.
             while read.is_err() && begin.elapsed() < Duration::from_secs(10) {
                 self.run.wait_until(self.run.at() + 200);
                 read = writes::read(host);

@@ -1,7 +1,7 @@
-//! The nemesis: real agents and real etcd servers, on hosts that are network namespaces, under a random program of
-//! everything that goes wrong; then quiet. Checked afterwards over all that was said: CONTRIBUTING.md tells how to read it.
+//! The nemesis test: runs real agents and etcd servers in network namespaces under a random program of faults, lets
+//! them settle, and checks the recorded history. CONTRIBUTING.md explains how to read the output.
 //!
-//! Each program runs in a process of its own, in namespaces of its own: whatever is left of it ends with that process.
+//! Each program runs in its own process and namespaces, so nothing outlives it.
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
@@ -43,21 +43,22 @@ use awaiting::now;
 use lives::Life;
 use program::Program;
 
-/// Programs of every run of all tests. Each has found something: a wrong report that outlived its retraction, a server that was
-/// killed between its start and its first write, an agent that called its orderly end a defect.
+/// Seeds of the programs in every test run. Each has found a bug: a wrong report that outlived its retraction, a server
+/// killed between its start and its first write, and an agent that reported its graceful shutdown as a bug.
 const SHORT: [u64; 3] = [4, 21, 200];
-/// Programs of a night.
+/// Seeds of the nightly programs.
 const NIGHT: Range<u64> = 0..200;
-/// Lives of every run of all tests, and of a night.
+/// Seeds of the lifecycle scenarios in every test run, and of the nightly ones.
 const SHORT_LIVES: [u64; 1] = [1];
 const LIVES: Range<u64> = 0..100;
-/// Time for one program, its quiet and its checks included.
+/// Timeout for one program, including settling and checks.
 const PATIENCE: Duration = Duration::from_secs(180);
-/// Time for one life.
+/// Timeout for one lifecycle scenario.
 const PATIENCE_WITH_A_LIFE: Duration = Duration::from_secs(420);
-/// The variable by which the process of a program is told its seed.
+/// The environment variable that passes the seed to a program's process.
 const WORLD: &str = "NEMESIS_WORLD";
-/// The variable by which it is told its folder. It mounts disks there, which are gone with it; then the folder can be removed.
+/// The environment variable that passes the working directory to a program's process. Disks mounted there vanish with
+/// the process, after which the directory can be removed.
 const PLACE: &str = "NEMESIS_PLACE";
 
 #[test]
@@ -84,7 +85,7 @@ fn lives_end_as_they_should() {
     run_all("lives_end_as_they_should", (live, PATIENCE_WITH_A_LIFE), seeds);
 }
 
-/// The work for a seed in a folder of its own, and the time for it.
+/// A function that runs one seed in its own directory, and its timeout.
 type Work = (fn(u64, &Path), Duration);
 
 fn run_program(seed: u64, place: &Path) {
@@ -95,7 +96,7 @@ fn live(seed: u64, place: &Path) {
     lives::live(&Life::of(seed), place);
 }
 
-/// Does what these seeds say, `NEMESIS_JOBS` at once; or, in the process of one, that one.
+/// Runs these seeds in child processes, `NEMESIS_JOBS` at a time. In a child process, runs that child's seed.
 fn run_all(test: &str, (run, patience): Work, seeds: Vec<u64>) {
     if let Some(seed) = environment::text(WORLD) {
         let place = environment::text(PLACE).unwrap();
@@ -132,7 +133,8 @@ fn run_all(test: &str, (run, patience): Work, seeds: Vec<u64>) {
     assert!(failed.is_empty(), "programs of these seeds have findings: {failed:?}");
 }
 
-/// Runs one program in a process and namespaces of its own, and prints what it printed; returns whether it is well, and that.
+/// Runs one program in its own process and namespaces, and prints its output; returns whether it passed, and the
+/// output.
 fn run_one(test: &str, patience: Duration, seed: u64) -> (bool, String) {
     let mut command = world(patience);
     command.arg(std::env::current_exe().unwrap());
@@ -150,7 +152,7 @@ fn run_one(test: &str, patience: Duration, seed: u64) -> (bool, String) {
     (status.success(), said)
 }
 
-/// The acknowledged writes that a program tells of.
+/// Parses the number of acknowledged writes from a program's output.
 fn writes_in(said: &str) -> u64 {
     let words: Vec<&str> = said.split_whitespace().collect();
     let number = words.windows(2).find(|pair| pair[1] == "writes,").map(|pair| pair[0].parse());
@@ -165,7 +167,7 @@ fn again(test: &str, seed: u64) -> String {
     )
 }
 
-/// A command that runs another one in namespaces of its own, as root in them, until this thread ends.
+/// Builds a command that runs another one as root in new namespaces, and is killed when this thread ends.
 fn world(patience: Duration) -> Command {
     let mut command = Command::new("timeout");
     command.args(["-s", "KILL", &patience.as_secs().to_string(), "unshare", "-nm"]);
@@ -176,7 +178,7 @@ fn world(patience: Duration) -> Command {
     command
 }
 
-/// Asserts that all is installed that can be.
+/// Asserts that the required programs are installed.
 fn need_parts() {
     let needed = ["etcd", "ip", "nft", "unshare", "nsenter", "setpriv", "timeout"];
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -186,7 +188,7 @@ fn need_parts() {
     assert!(missing.is_empty(), "missing here: {missing:?} ({packages}); tests/run as root installs them");
 }
 
-/// The reason why this process may make no namespaces, if it may not.
+/// Returns the reason why this process cannot create namespaces, if any.
 fn lack() -> Option<String> {
     let made = world(PATIENCE).args(["mount", "-t", "tmpfs", "none", "/mnt"]).output().unwrap();
     (!made.status.success()).then(|| String::from_utf8_lossy(&made.stderr).trim().to_owned())

@@ -1,5 +1,5 @@
-//! Hosts: a network namespace each, joined by a bridge in that of this process, whose rules cut and lose what passes between
-//! them. This process stands on the bridge itself, where no rule meets it.
+//! Simulates hosts as network namespaces joined by a bridge, whose firewall rules cause partitions and packet loss.
+//! This process is attached to the bridge itself, so the rules do not affect it.
 
 use std::{
     collections::BTreeSet,
@@ -13,11 +13,11 @@ pub(crate) struct Network {
     /// Processes that hold a namespace each, and end when their standard input does.
     holders: Vec<Child>,
     cuts: Vec<Cut>,
-    /// Lost packets of a thousand, for each loss that lasts.
+    /// Loss rate in thousandths for each active packet loss fault.
     losses: Vec<u32>,
 }
 
-/// Packets from one side to the other that do not arrive.
+/// A one-way partition: packets from one set of hosts to the other are dropped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cut {
     pub(crate) from: BTreeSet<usize>,
@@ -74,7 +74,8 @@ impl Network {
         network
     }
 
-    /// The beginning of a command line that runs the rest on a host, in the same process, which is killed with this thread.
+    /// Returns a command prefix that executes its arguments on a host, in the same process, which is killed when this
+    /// thread ends.
     pub(crate) fn on(&self, host: usize) -> [String; 5] {
         let place = format!("--net=/proc/{}/ns/net", self.holders[host].id());
         ["nsenter".to_owned(), place, "setpriv".to_owned(), "--pdeathsig".to_owned(), "KILL".to_owned()]
@@ -104,7 +105,7 @@ impl Network {
         self.apply();
     }
 
-    /// Replaces the rules, at one moment.
+    /// Replaces the firewall rules atomically.
     fn apply(&self) {
         let ports = |hosts: &BTreeSet<usize>| {
             let ports: Vec<String> = hosts.iter().map(|host| format!("\"p{host}\"")).collect();
@@ -123,7 +124,7 @@ impl Network {
     }
 }
 
-/// Adds an address of a host to this process, to send in its name; takes it away again.
+/// Adds or removes a host's address in this process's namespace, so that it can send from that address.
 pub(crate) fn borrow_addr(host: usize, adds: bool) {
     let verb = if adds { "add" } else { "del" };
     ip(&mut Command::new("ip"), &[format!("addr {verb} {}/32 dev lo", addr(host))]);

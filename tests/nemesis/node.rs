@@ -1,5 +1,4 @@
-//! A host: its agent, and its server, which `exec` starts; both are started again when they have ended, as a service manager
-//! would.
+//! Runs a host's agent and its server (through `exec`), and restarts either when it exits, as a service manager would.
 
 use std::{
     fs,
@@ -22,23 +21,23 @@ use crate::{
 pub(crate) const AGENT: &str = env!("CARGO_BIN_EXE_chronik-agent");
 /// Pause before a process that ended is started again.
 const AGAIN_MS: u64 = 1_000;
-/// Time to end in good order: three times what the agent promises, for a busy machine.
+/// Timeout for a graceful shutdown: three times what the agent promises, to allow for a busy machine.
 const ORDERLY_MS: u64 = 9_000;
 /// Time after which the agents replace a voter that is gone: longer than any fault of the network, or restart.
 const REPLACED_AFTER: &str = "12s";
-/// The end of a log that is shown where its process ended.
+/// Number of bytes read from the end of a log when its process exits.
 const TAIL: u64 = 600;
 
 /// A process that should run.
 #[derive(Debug)]
 struct Process {
     child: Option<Child>,
-    /// Faults that keep it from being started.
+    /// Number of active faults that keep the process from being started.
     holds: u32,
-    /// Millisecond of the SIGTERM that it is to obey.
+    /// Time in milliseconds at which the process was sent SIGTERM.
     terminated: Option<u64>,
     not_before: u64,
-    /// Size of the log when it was started: what follows is its own.
+    /// Size of the log when the process was started; everything after that is its output.
     log_begins: u64,
 }
 
@@ -51,7 +50,7 @@ pub(crate) struct Node {
     on: [String; 5],
     flags: Vec<String>,
     expect: usize,
-    /// Flags of a fault, in place of its own.
+    /// Flags that a fault substitutes for the agent's normal ones.
     pub(crate) other_flags: Option<Flags>,
     shifts_clock: bool,
     has_driver: bool,
@@ -64,7 +63,7 @@ impl Node {
     pub(crate) fn new(host: usize, place: &Path, network: &Network, program: &Program) -> Self {
         let root = place.join(format!("h{host}"));
         fs::create_dir_all(&root).unwrap();
-        // Those that come later are nobody's seeds, or too many would count for a founding.
+        // Hosts that join later are not seeds, or too many servers would count towards bootstrap.
         let seeds = if program.has_drivers { program.expect } else { program.hosts };
         let seeds: Vec<String> = (0..seeds).map(|other| addr(other).to_string()).collect();
         let mut flags = vec![
@@ -118,8 +117,8 @@ impl Node {
         fs::rename(self.root.join("clock.new"), place).unwrap();
     }
 
-    /// Reaps what has ended, and starts what should run. `starts_server` is false where nobody has added the server to the
-    /// cluster that it would join.
+    /// Reaps exited processes, and starts those that should run. `starts_server` is false if the server has not been
+    /// added to the cluster that it would join.
     pub(crate) fn tend(&mut self, at: u64, starts_server: bool) -> Vec<Seen> {
         let mut seen = Vec::new();
         let (agent_log, server_log) = (self.root.join("agent.log"), self.root.join("server.log"));
@@ -158,7 +157,7 @@ impl Node {
         self.flags.iter().cloned().chain(more).collect()
     }
 
-    /// The program on this host.
+    /// Builds a command that runs the agent binary on this host.
     fn command(&self, log: &Path) -> Command {
         let mut command = Command::new(&self.on[0]);
         command.args(&self.on[1..]);
@@ -183,7 +182,7 @@ impl Node {
         if self.has_driver {
             command.args(["--", "etcd"]);
         } else {
-            // The wrapper notes how it was started, and becomes etcd.
+            // The wrapper records its arguments, and then executes etcd.
             command
                 .args(["--template", "etcd", "--attest", &data, "--"])
                 .arg(self.root.with_file_name("etcd"));
@@ -202,7 +201,7 @@ impl Node {
         agent.into_iter().chain(part.has_server().then_some(&mut self.server))
     }
 
-    /// Keeps a part from being started.
+    /// Keeps the agent, the server or both from being started.
     pub(crate) fn hold(&mut self, part: Part) {
         self.processes(part).for_each(|process| process.holds += 1);
     }
@@ -211,12 +210,12 @@ impl Node {
         self.processes(part).for_each(|process| process.holds -= 1);
     }
 
-    /// Ends a part with SIGKILL, and waits for its end.
+    /// Kills the selected processes with SIGKILL, and waits for them to exit.
     pub(crate) fn kill(&mut self, part: Part) {
         self.processes(part).for_each(Process::kill);
     }
 
-    /// Asks a part to end in good order.
+    /// Asks the selected processes to shut down gracefully.
     pub(crate) fn terminate(&mut self, part: Part, at: u64) {
         // A second SIGTERM ends an agent at once, and with another exit code.
         let asks = |process: &&mut Process| process.child.is_some() && process.terminated.is_none();
@@ -248,7 +247,7 @@ impl Node {
         self.log("agent.log")
     }
 
-    /// Everything that the server has logged since it had to begin anew.
+    /// Everything that the server has logged since the operator last emptied its data directory.
     pub(crate) fn server_log(&self) -> String {
         self.log("server.log")
     }
@@ -258,7 +257,7 @@ impl Node {
         String::from_utf8_lossy(&log).into_owned()
     }
 
-    /// Empties the data directory of the server, which is started again by itself.
+    /// Empties the server's data directory; the server is restarted automatically.
     pub(crate) fn forget_server(&mut self) {
         self.server.kill();
         self.disks.wipe(Part::Server);
@@ -280,7 +279,7 @@ impl Process {
         self.child.is_none() && self.holds == 0 && at >= self.not_before
     }
 
-    /// Takes note of an end; tells of one that was not asked for, or not in the way that was asked.
+    /// Reaps the process if it has exited; returns a description if the exit was unexpected or not graceful.
     fn reap(&mut self, at: u64, log: &Path, orderly: Option<i32>) -> Option<String> {
         let child = self.child.as_mut()?;
         let Some(status) = child.try_wait().unwrap() else {
@@ -293,7 +292,7 @@ impl Process {
         let asked = self.terminated.take().is_some();
         (self.child, self.not_before) = (None, at + AGAIN_MS);
         let said = tail(log, TAIL.min(size(log) - self.log_begins));
-        // Before it has begun it is like any other program: SIGTERM ends it, and nobody has heard of it.
+        // Before its signal handler is installed, SIGTERM simply kills the process, and no peer knows of it yet.
         let has_not_begun = said.is_empty() && status.signal() == Some(Signal::TERM.as_raw());
         let is_orderly = |code| status.code() == Some(code) || has_not_begun;
         let as_asked = asked && orderly.is_none_or(is_orderly);
@@ -321,7 +320,8 @@ impl Drop for Process {
     }
 }
 
-/// The library that shifts the wall clock of one process, where it is installed. A time namespace shifts only the others.
+/// Returns the path of libfaketime, if installed, which shifts one process's wall clock. A time namespace only shifts
+/// the other clocks.
 pub(crate) fn libfaketime() -> Option<PathBuf> {
     let places = fs::read_dir("/usr/lib").ok()?.filter_map(|entry| Some(entry.ok()?.path()));
     places.map(|place| place.join("faketime/libfaketimeMT.so.1")).find(|path| path.exists())

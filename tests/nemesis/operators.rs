@@ -1,21 +1,21 @@
-//! Operators: what they report and say at agents, and how they mend what a program has left.
+//! Simulates operators, who send reports and directives to agents and repair what a fault program has left behind.
 
 use serde_json::json;
 
 use crate::{history::look, http::ask_agent, node::Node};
 
-/// An id that no cluster has, from a number of the program.
+/// Derives an id that no cluster has from a random number.
 pub(crate) fn wrong_id(number: u64) -> String {
     uuid::Uuid::from_u64_pair(number, number.rotate_left(7)).to_string()
 }
 
-/// Reports that this server is of a cluster that nobody has created.
+/// Reports that this server belongs to a cluster that does not exist.
 pub(crate) fn report_wrongly(node: &Node, number: u64) -> String {
     let body = json!({ "cluster_id": wrong_id(number), "adopt": true });
     tell(node, "PUT", "/v1/bootstrap/established", &body.to_string())
 }
 
-/// Reports what is the case: the group of the cluster that this agent knows exists.
+/// Reports, truthfully, that the cluster this agent knows is established.
 pub(crate) fn report(node: &Node) -> String {
     match look(&node.socket()) {
         Ok(said) if matches!(said.decision.as_str(), "bootstrap" | "resume") && node.disks.holds_data() => {
@@ -31,27 +31,27 @@ pub(crate) fn report(node: &Node) -> String {
     }
 }
 
-/// Takes a report back.
+/// Retracts a report.
 pub(crate) fn retract(node: &Node) -> String {
     tell(node, "DELETE", "/v1/bootstrap/established", "")
 }
 
-/// Says which cluster is meant.
+/// Resolves a conflict by naming the cluster to keep.
 pub(crate) fn resolve(node: &Node, keep: &str) -> String {
     tell(node, "POST", "/v1/bootstrap/resolve", &json!({ "keep": keep }).to_string())
 }
 
-/// Says that a cluster is over.
+/// Retires a cluster.
 pub(crate) fn give_up(node: &Node, cluster: &str) -> String {
     tell(node, "POST", "/v1/bootstrap/reset", &json!({ "cluster_id": cluster }).to_string())
 }
 
-/// Has an agent start over under a new id, as one that votes no more asks for.
+/// Resets an agent to a new id, as an agent that can no longer vote advises.
 pub(crate) fn start_over(node: &Node) -> String {
     tell(node, "POST", "/v1/bootstrap/reset", "{}")
 }
 
-/// Asks an agent; returns the status and what was wrong, or the reason why there is none.
+/// Sends a request to an agent; returns the status and any error detail, or the connection error.
 fn tell(node: &Node, method: &str, path: &str, body: &str) -> String {
     match ask_agent(&node.socket(), method, path, body) {
         Ok((200, _)) => "200".to_owned(),
@@ -60,7 +60,7 @@ fn tell(node: &Node, method: &str, path: &str, body: &str) -> String {
     }
 }
 
-/// True if the agent has taken it in.
+/// Returns true if the agent accepted the request.
 pub(crate) fn is_taken(answer: &str) -> bool {
     answer == "200"
 }

@@ -1,4 +1,4 @@
-//! A random program of faults, all of it drawn from a seed before anything runs.
+//! Generates a random program of faults from a seed, before anything runs.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -8,23 +8,23 @@ use crate::network::Cut;
 
 /// Milliseconds in which faults begin.
 const ACTIVE_MS: u64 = 20_000;
-/// Longest time that one lasts.
+/// Maximum duration of a fault.
 const LONGEST_MS: u64 = 7_000;
 
-/// A program: who is there, and what happens to them.
+/// A fault program: the hosts, and the faults applied to them.
 #[derive(Debug, Clone)]
 pub(crate) struct Program {
     pub(crate) seed: u64,
     pub(crate) hosts: usize,
     /// The number of founders.
     pub(crate) expect: usize,
-    /// True if the agents have a common key.
+    /// True if the agents share a gossip encryption key.
     pub(crate) keyed: bool,
-    /// True if the agents know their servers, and change the members themselves.
+    /// True if the agents have drivers, and change the membership themselves.
     pub(crate) has_drivers: bool,
     /// Millisecond at which each host starts.
     pub(crate) starts: Vec<u64>,
-    /// Sorted by their beginning.
+    /// The faults, sorted by start time.
     pub(crate) steps: Vec<Step>,
 }
 
@@ -63,7 +63,7 @@ pub(crate) enum Flags {
     JoinOnly,
 }
 
-/// The datagrams of a stranger.
+/// The kind of datagram that an untrusted peer sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Forgery {
     Garbage,
@@ -71,12 +71,12 @@ pub(crate) enum Forgery {
     Altered,
 }
 
-/// A fault; hosts are numbers.
+/// A fault; hosts are identified by index.
 #[derive(Debug, Clone)]
 pub(crate) enum Fault {
-    /// Packets of the first side do not arrive at the other, or in neither direction.
+    /// A network partition, in one direction or both.
     Cut { cut: Cut, both_ways: bool },
-    /// Packets are lost, as many of a thousand.
+    /// Random packet loss, at a rate in thousandths.
     Loss { thousandths: u32 },
     /// Ended by SIGTERM or by SIGKILL, and started again.
     Down { host: usize, part: Part, term: bool },
@@ -84,23 +84,23 @@ pub(crate) enum Fault {
     Pause { host: usize, part: Part },
     /// Killed, and started again with empty directories.
     Wipe { host: usize, part: Part },
-    /// Killed while its directories are copied away, started, killed again later and started with the copy.
+    /// The processes are killed for a backup and restarted, then later killed again and restored from that backup.
     Rollback { host: usize, part: Part },
-    /// The state of one agent comes to stand on another host, in place of what was there.
+    /// One agent's state is copied over that of another host.
     Copy { from: usize, to: usize },
-    /// No byte more fits under a directory.
+    /// The disk under a directory is full.
     Full { host: usize, part: Part },
     /// The wall clock of an agent is off by so many seconds.
     Clock { host: usize, seconds: i64 },
     /// An agent restarts with other flags, and then with its own again.
     Reflag { host: usize, flags: Flags },
-    /// A server is reported to be of another cluster; the report is taken back.
+    /// A server is wrongly reported to belong to another cluster; the report is later retracted.
     WrongReport { host: usize, number: u64 },
-    /// An operator reports in the server's name that its group exists, as he should.
+    /// An operator correctly reports, on the server's behalf, that its cluster is established.
     Report { host: usize },
-    /// A stranger sends to a host, in the name of another one.
+    /// An untrusted peer sends datagrams to a host, using another host's address.
     Forge { to: usize, as_if: usize, forgery: Forgery },
-    /// The network is in two while operators on both sides say opposite words.
+    /// The network is partitioned while operators on the two sides issue conflicting directives.
     Words { cut: Cut, one: usize, other: usize, number: u64 },
 }
 
@@ -110,11 +110,12 @@ impl Program {
         let hosts = *[3, 3, 3, 4, 5, 5, 6, 7].choose(&mut rng).unwrap();
         let expect = if hosts > 5 { 5 } else { 3 };
         let keyed = rng.random();
-        // Half of the programs leave the first seconds to the founding; the others have faults while that is under way.
+        // Half of the programs leave the first seconds free for bootstrap; the others inject faults during it.
         let (spread, first) =
             *[(1_000, 500), (6_000, 500), (1_000, 5_000), (1_000, 6_000)].choose(&mut rng).unwrap();
         let starts = (0..hosts).map(|_| rng.random_range(0..spread)).collect();
-        // A program that does everything shows each thing once; one of few kinds shows them together.
+        // Use a subset of the fault kinds: with all kinds each would occur about once, whereas a few kinds overlap and
+        // interact.
         let kinds: Vec<u8> = (0..14).filter(|_| rng.random_bool(0.45)).collect();
         let mut steps: Vec<Step> = (0..rng.random_range(6..14))
             .map(|_| {
@@ -186,7 +187,7 @@ pub(crate) fn fault(kind: u8, hosts: usize, expect: usize, rng: &mut StdRng) -> 
     }
 }
 
-/// Two sides, neither of them empty.
+/// Splits the hosts into two random non-empty sides.
 fn cut(hosts: usize, rng: &mut StdRng) -> Cut {
     let lonely = rng.random_range(0..hosts);
     let sides: Vec<bool> = (0..hosts).map(|_| rng.random()).collect();

@@ -1,5 +1,5 @@
-//! The quiet after a program: operators mend what they have done, each host must come to what it deserves, and what clients were
-//! promised must be there.
+//! Runs the settling phase after a fault program: operators undo their mistakes, each host must reach its expected
+//! state, and acknowledged writes must exist.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -14,18 +14,19 @@ use crate::{
     writes::{self, Write},
 };
 
-/// Time in which all must be as it should be, once nothing disturbs any more: failed servers are known after some seconds,
-/// founders wait ten for addresses that do not answer, and each pause after a failed start is a second.
+/// Timeout for reaching the expected state once faults stop: failure detection takes a few seconds, founders wait ten
+/// seconds for unresponsive addresses, and each failed start adds a second.
 const QUIET: Duration = Duration::from_secs(50);
 /// Time for etcd to elect a leader and answer, after that.
 const ELECTED: Duration = Duration::from_secs(30);
 impl Run<'_> {
-    /// Operators mend what they have done; then each host must come to what it deserves.
+    /// Applies the operators' repairs, and waits for each host to reach its expected state; returns the remaining
+    /// differences.
     pub(crate) fn settle(&mut self) -> Vec<String> {
         self.note(0, "quiet");
-        // One that was backed up has come back.
+        // Restoring a backup may have brought back a copied state directory.
         (0..self.nodes.len()).for_each(|host| self.remove_copy(host));
-        // A server that runs beside a new record is not known to its agent before `exec` has looked at it.
+        // An agent with replaced state does not know its running server until `exec` has inspected it.
         let at = self.at();
         let replaced = self.acts.iter().filter(|act| act.part == Part::Agent).map(|act| act.host);
         for host in replaced.collect::<BTreeSet<_>>() {
@@ -59,7 +60,8 @@ impl Run<'_> {
         wrong
     }
 
-    /// A wrong report whose agent was lost cannot be taken back: as the reason `claim_unconfirmed` asks, its cluster is given up.
+    /// Retires the cluster of a wrong report that cannot be retracted because its agent was lost, as the reason
+    /// `claim_unconfirmed` advises.
     fn give_up_claims(&mut self) {
         for host in 0..self.nodes.len() {
             let Ok(said) = look(&self.nodes[host].socket()) else { continue };
@@ -70,7 +72,7 @@ impl Run<'_> {
         }
     }
 
-    /// Agents that vote no more start over, as their reason asks, while no cluster is founded.
+    /// Resets agents that can no longer vote, as their reason advises, unless a cluster has been bootstrapped.
     fn start_over(&mut self) {
         if self.account().is_founded() {
             return;
@@ -84,7 +86,7 @@ impl Run<'_> {
         }
     }
 
-    /// Differences between what each host deserves and what it is told now.
+    /// Returns the differences between each host's expected and current decision.
     fn judge(&self) -> Vec<String> {
         let account = self.account();
         let answers: Vec<_> = self.nodes.iter().map(|node| look(&node.socket())).collect();
@@ -121,7 +123,7 @@ impl Run<'_> {
         let all_blank = self.nodes.iter().all(|node| !node.disks.holds_data());
         let is_here = |host: &&usize| {
             let (said, node) = (said[**host], &self.nodes[**host]);
-            // Old data beside a new agent waits to be replaced.
+            // A server with old data and a new agent waits to be replaced.
             let is_started = matches!(said.decision.as_str(), "bootstrap" | "resume");
             founding.founders.contains(&said.id) || (node.disks.holds_data() && is_started)
         };
@@ -145,7 +147,7 @@ impl Run<'_> {
         self.nodes.iter().map(truth).collect()
     }
 
-    /// Looks for what was acknowledged, through any server that answers.
+    /// Checks that the acknowledged writes exist, through any server that responds.
     pub(crate) fn judge_writes(&mut self, writes: &[Write]) -> Vec<String> {
         let mut findings = self.account().two_clusters(writes);
         let (asked, mut last) = (now(), "nobody was asked".to_owned());
@@ -170,7 +172,7 @@ impl Run<'_> {
         findings
     }
 
-    /// Defects that agents have told of themselves.
+    /// Returns the panics and bugs that agents have logged.
     pub(crate) fn panics(&self) -> Vec<String> {
         let is_one = |line: &&str| line.contains("panicked") || line.contains("please report");
         let of = |node: &Node| {

@@ -1,4 +1,4 @@
-//! Carries out a program, mends what it has left, waits until all is as it should be, and checks what was seen.
+//! Executes a fault program, repairs what it left behind, waits for the expected state, and checks the history.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,10 +24,11 @@ use crate::{
     threads::Threads,
 };
 
-/// Time for which a look at another server's directory may be old when `exec` counts it.
+/// Maximum age of an observation of another server's directory that `exec` may still rely on.
 const LATELY_MS: u64 = 6_000;
-/// etcd, which notes first as which server, for the how manieth time and how it is started. One that would join is refused here, as its cluster would refuse it as long as
-/// nobody has added it; etcd itself leaves a directory behind then, that looks like data.
+/// A wrapper for etcd that first records the server's id, start counter and arguments. It refuses to start a joining
+/// server, as the cluster would until the server is added; etcd itself would leave behind a directory that looks like
+/// data.
 const WRAPPER: &str = "#!/bin/sh
 if [ -d \"$NEMESIS_DATA/member\" ]; then held=data; else held=blank; fi
 read -r server <\"$NEMESIS_DATA/.chronik-server-id\"
@@ -37,7 +38,7 @@ case $held-$* in blank-*--initial-cluster-state=existing*) echo nobody has added
 exec etcd \"$@\"
 ";
 
-/// A program under way.
+/// A running fault program.
 pub(crate) struct Run<'a> {
     pub(crate) program: &'a Program,
     pub(crate) begin: Instant,
@@ -50,17 +51,17 @@ pub(crate) struct Run<'a> {
     pub(crate) acts: Vec<Act>,
     /// Last answer of each host.
     said: Vec<Option<Said>>,
-    /// Millisecond at which each server was last seen blank.
+    /// Time in milliseconds at which each server was last seen without data.
     blank_at: Vec<Option<u64>>,
-    /// Millisecond of the copy that a step has taken.
+    /// Time in milliseconds of each step's backup, by step number.
     taken: BTreeMap<usize, u64>,
-    /// Hosts whose wrong reports are not taken back yet.
+    /// Hosts whose wrong reports have not been retracted yet.
     pub(crate) owed: BTreeSet<usize>,
-    /// True if an operator's word was taken in anywhere.
+    /// True if any agent accepted an operator directive.
     pub(crate) has_words: bool,
 }
 
-/// Runs a program in a folder of its own; fails with its findings and its history.
+/// Runs a program in its own directory; on failure, prints the violations and the history.
 pub(crate) fn run(program: &Program, place: &Path) {
     print!("{program}");
     let (events, incoming) = mpsc::sync_channel(10_000);
@@ -102,7 +103,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Adds what the history shows to the findings, and tells how it went: with the history if there are any, and fails then.
+    /// Adds the history's violations to `findings` and prints a summary. If there are any, prints the history and
+    /// fails.
     pub(crate) fn finish(
         self,
         plan: &dyn fmt::Display,
@@ -144,7 +146,7 @@ impl<'a> Run<'a> {
         self.events.push(Event { at, host, what: Seen::Done(what.into()) });
     }
 
-    /// Starts what should run, and takes in what was seen.
+    /// Starts the processes that should run, and collects new observations.
     pub(crate) fn tend(&mut self) {
         self.stranger.listen();
         let at = self.at();
@@ -199,7 +201,7 @@ impl<'a> Run<'a> {
         });
     }
 
-    /// Empties a directory, or spoils it otherwise, while its process is dead; notes the loss.
+    /// Wipes or replaces a directory while its process is stopped, and records the loss.
     fn spoil(&mut self, host: usize, part: Part, what: What) {
         let at = self.at();
         for part in [Part::Agent, Part::Server].into_iter().filter(|one| part == Part::Both || part == *one) {
@@ -318,7 +320,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// As the reason `duplicate_id` asks: one of the two is stopped, and its copy deleted.
+    /// Stops the agent that has copied state and deletes the copy, as the reason `duplicate_id` advises.
     pub(crate) fn remove_copy(&mut self, host: usize) {
         if self.nodes[host].disks.has_copied_state() {
             self.nodes[host].kill(Part::Agent);
@@ -337,7 +339,7 @@ impl<'a> Run<'a> {
         answer
     }
 
-    /// On one side the cluster that is known is to be kept, on the other one that somebody there has made up.
+    /// Issues conflicting directives: one side keeps the real cluster, and the other a made-up one.
     fn say_opposites(&mut self, one: usize, other: usize, number: u64) -> String {
         let reported = operators::report_wrongly(&self.nodes[other], number);
         self.owed.insert(other);
@@ -368,7 +370,7 @@ fn backup(part: Part, at: u64) -> String {
     format!("{part:?}-{at}")
 }
 
-/// The host that a fault is told of.
+/// Returns the host under which a fault is recorded.
 fn host_of(fault: &Fault) -> usize {
     match fault {
         Fault::Cut { cut, .. } => *cut.from.first().unwrap(),

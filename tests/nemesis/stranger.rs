@@ -1,4 +1,4 @@
-//! A stranger on the bridge, who hears what passes and sends datagrams in the names of others.
+//! Simulates an untrusted peer on the bridge, which captures gossip and sends datagrams from other hosts' addresses.
 
 use std::{net::UdpSocket, num::NonZeroU32, os::fd::OwnedFd};
 
@@ -10,15 +10,15 @@ use crate::{
     program::Forgery,
 };
 
-/// All protocols, in the order of the network.
+/// `ETH_P_ALL` in network byte order.
 const EVERYTHING: u32 = 0x0300;
 const GOSSIP: u16 = 7946;
-/// Datagrams of one forgery.
+/// Number of datagrams sent per fault.
 const MANY: usize = 200;
-/// Frames that are kept.
+/// Maximum number of captured frames kept.
 const KEPT: usize = 2_000;
 
-/// A stranger, and all that he has heard.
+/// An untrusted peer and the frames that it has captured.
 #[derive(Debug)]
 pub(crate) struct Stranger {
     socket: OwnedFd,
@@ -33,7 +33,7 @@ impl Stranger {
         Self { socket, frames: Vec::new() }
     }
 
-    /// Takes in what has passed since the last time; the kernel keeps some hundred packets until then.
+    /// Reads the packets captured since the last call; the kernel buffers a few hundred.
     pub(crate) fn listen(&mut self) {
         let mut packet = [0; 2048];
         while let Ok((length, _)) = recv(&self.socket, &mut packet[..], RecvFlags::empty()) {
@@ -45,7 +45,7 @@ impl Stranger {
         self.frames.drain(..surplus);
     }
 
-    /// Sends many datagrams to a host, half of them in the name of another; returns their number.
+    /// Sends a burst of datagrams to a host, half of them from another host's address; returns the number sent.
     pub(crate) fn send(&mut self, to: usize, as_if: usize, forgery: Forgery, rng: &mut StdRng) -> usize {
         self.listen();
         borrow_addr(as_if, true);
@@ -79,7 +79,7 @@ impl Stranger {
     }
 }
 
-/// The payload of a packet, if it is a datagram of gossip: behind the headers of Ethernet, IPv4 and UDP.
+/// Returns the payload after the Ethernet, IPv4 and UDP headers, if the packet is a gossip datagram.
 fn gossip_in(packet: &[u8]) -> Option<&[u8]> {
     let ip = packet.get(14..)?;
     let is_udp = packet.get(12..14)? == [8, 0] && *ip.get(9)? == 17;

@@ -1,4 +1,4 @@
-//! The threads beside a program: one that looks at each agent, and one that writes through each server.
+//! Runs a program's background threads: one poller for each agent, and one writer for each server.
 
 use std::{
     sync::mpsc::{self, Sender, SyncSender},
@@ -12,7 +12,7 @@ use crate::{
     writes::{self, Write},
 };
 
-/// Threads that look and write until they are told to stop.
+/// Threads that poll and write until they are told to stop.
 pub(crate) struct Threads {
     watching: Vec<(Sender<()>, JoinHandle<()>)>,
     writing: Vec<(Sender<()>, JoinHandle<Vec<Write>>)>,

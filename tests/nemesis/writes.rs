@@ -1,4 +1,4 @@
-//! Clients that write all the time, one at each server, and the look for what was acknowledged.
+//! Writes continuously through each server, and reads back the keys to check acknowledged writes.
 
 use std::{
     collections::BTreeSet,
@@ -39,7 +39,7 @@ pub(crate) fn write(host: usize, begin: Instant, stop: &Receiver<()>) -> Vec<Wri
     written
 }
 
-/// The keys that are there, by a read that needs a leader, and etcd's id of the cluster.
+/// Returns etcd's cluster id and the existing keys, using a read that needs a leader.
 pub(crate) fn read(host: usize) -> Result<(String, BTreeSet<String>), String> {
     let body = json!({ "key": base64("w/"), "range_end": base64("w0"), "keys_only": true });
     let (status, answer) = ask_etcd(Node::clients(host), "/v3/kv/range", &body.to_string())?;

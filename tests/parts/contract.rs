@@ -1,10 +1,10 @@
-//! schemathesis asks a running agent everything that `/openapi.json` describes, with what each schema allows and with what it does not.
+//! Runs schemathesis against a live agent, sending valid and invalid requests to the operations in `/openapi.json`.
 
 use std::{path::Path, process::Command};
 
 use crate::running::{Agent, Dir};
 
-/// These end the agent, start it anew, or never end.
+/// Excluded routes, which stop the agent, reset it or stream indefinitely.
 const LEFT_OUT: [&str; 3] = ["/v1/leave", "/v1/bootstrap/reset", "/v1/events"];
 
 #[test]
@@ -16,7 +16,8 @@ fn no_answer_is_undocumented_and_no_request_is_a_fault_of_the_agent() {
         .current_dir(&dir.0)
         .args(["run", &format!("http://{}/openapi.json", agent.http), "--no-color", "--seed", "1"])
         .args(["--max-examples", "20", "--request-timeout", "20"])
-        // That a name is known, or an id one, no schema can say: the agent says it in words.
+        // A schema cannot express that a name must be known or an id valid; the agent rejects those with an error
+        // message.
         .args(["--exclude-checks", "positive_data_acceptance"])
         .args(LEFT_OUT.iter().flat_map(|path| ["--exclude-path", path]))
         .output()

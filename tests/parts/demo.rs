@@ -1,4 +1,4 @@
-//! The demo with a real server beside each agent.
+//! Tests the demo with a real server for each agent.
 
 use std::{
     io::{BufRead as _, BufReader},

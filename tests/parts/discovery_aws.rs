@@ -1,5 +1,5 @@
-//! `provider=aws`, from the instance in an imitation of EC2 to the member in the list. The instances have the very
-//! loopback addresses that the agents listen on.
+//! Tests `provider=aws` end to end, from an instance in a mock EC2 to an entry in the member list. The instances have
+//! the loopback addresses that the agents listen on.
 
 use std::{
     io,
@@ -24,7 +24,7 @@ use crate::{
 const SECOND: Duration = Duration::from_secs(1);
 const ALL: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
 
-/// A forwarder to a server that can be barred.
+/// A TCP proxy that can be told to block all traffic.
 struct Gate {
     addr: SocketAddr,
     barred: Arc<AtomicBool>,
@@ -49,7 +49,7 @@ impl Gate {
     }
 }
 
-/// Forwards bytes until the gate is barred.
+/// Forwards bytes until the proxy is blocked.
 fn forward(mut from: TcpStream, mut to: TcpStream, barred: &Arc<AtomicBool>) {
     let barred = barred.clone();
     thread::spawn(move || {
@@ -80,13 +80,13 @@ fn instances_find_each_other_for_ever_though_ec2_fails_for_a_while() {
          secret_access_key=hunter2",
         gate.addr
     );
-    // While five are expected and three are there, the agents ask as often as they may.
+    // With five servers expected and only three present, the agents poll at the maximum rate.
     let flags = ["--retry-join", &spec, "--bootstrap-expect", "5"];
     let begin = now();
     let [a, b, c] = std::array::from_fn(|n| start(["a", "b", "c"][n], &addrs[n], &flags));
     within(5 * SECOND, || all_say([&a, &b, &c], &ALL));
     println!("all list three {:?} after the first start", begin.elapsed());
-    // EC2 tells each its zone, which is its tag.
+    // Each agent learns its zone from EC2 and publishes it as a tag.
     within(5 * SECOND, || {
         let members = a.get("/v1/members").json();
         let zones =

@@ -1,4 +1,4 @@
-//! `provider=dns`, from the record in a real name server to the member in the list.
+//! Tests `provider=dns` end to end, from a record in a real name server to an entry in the member list.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ fn add_records(knot: &Knot, name: &str, addr: &str) {
     knot.update(&format!("add {NAME}. 1 SRV 0 0 7946 {name}.svc.test."));
 }
 
-/// Three agents that the name server lists and that have no other seeds.
+/// Starts three agents whose only source of seeds is the name server.
 fn trio(knot: &Knot, expect: &str) -> ([Agent; 3], Duration) {
     let (addrs, _) = addrs(3);
     let names = ["a", "b", "c"];

@@ -1,7 +1,7 @@
-//! Disks that are full, read-only, slow or broken, under real agents: they go on, say what is wrong and what to do,
-//! acknowledge nothing that is not on disk, and recover by themselves once the disk is whole again.
+//! Tests real agents on full, read-only, slow and broken disks. They must keep running, report the problem and its fix,
+//! acknowledge nothing that is not on disk, and recover automatically once the disk works again.
 //!
-//! Each disk fails for one agent alone, in a mount namespace or under a tracer of its own. Both need root.
+//! Each fault affects one agent only, through its own mount namespace or tracer. Both need root.
 
 use std::{
     fs,
@@ -23,13 +23,13 @@ use crate::{
 };
 
 const ALL: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
-/// Time to recover: a refused write is tried again every 5 s, and then the servers agree.
+/// Recovery timeout: a failed write is retried every 5 s, and then the servers must reach agreement.
 const RECOVERED: Duration = Duration::from_secs(30);
 const BOUND: Duration = Duration::from_secs(20);
 
-/// A mount namespace of its own.
+/// A command wrapper that creates a private mount namespace.
 const APART: [&str; 5] = ["unshare", "--mount", "sh", "-c", "exec \"$0\" \"$@\""];
-/// A mount namespace with a disk for the state, which is soon full.
+/// A command wrapper that creates a mount namespace with a tiny file system for the state directory.
 const SMALL_DISK: [&str; 5] = [
     "unshare",
     "--mount",
@@ -49,7 +49,7 @@ fn state(agent: &Agent) -> PathBuf {
     PathBuf::from(format!("/proc/{}/root{}", agent.pid(), dir.display()))
 }
 
-/// Takes all the room that is left on the disk; removing the file gives it back.
+/// Fills the disk with one file and returns its path; removing the file frees the space.
 fn fill(agent: &Agent) -> PathBuf {
     let path = state(agent).join("filler");
     let mut file = fs::File::create(&path).unwrap();
@@ -66,7 +66,7 @@ fn run_beside(agent: &Agent, script: &str) {
     assert!(command.status().unwrap().success(), "{script}");
 }
 
-/// A tracer that makes the agent's syncs fail or last, until it is dropped.
+/// A tracer that makes the agent's `fsync` calls fail or stall until it is dropped.
 struct Spoiled(Child);
 
 impl Spoiled {
@@ -109,7 +109,7 @@ fn no_fault(agent: &Agent) -> Result<(), String> {
     fault(agent).map_or(Ok(()), Err)
 }
 
-/// The cluster that all of these agents are told to found.
+/// Returns the id of the cluster that all of these agents have decided to bootstrap or resume.
 fn founded(agents: &[&Agent]) -> Result<String, String> {
     let mut ids = Vec::new();
     for agent in agents {
@@ -124,7 +124,7 @@ fn founded(agents: &[&Agent]) -> Result<String, String> {
     Ok(ids.remove(0))
 }
 
-/// Reports that the group exists; returns the status, and the detail of the problem if there is one.
+/// Reports the cluster as established; returns the HTTP status and the error detail, if any.
 fn establish(at: SocketAddr, cluster: &str, index: u32) -> (u16, String) {
     let head =
         "PUT /v1/bootstrap/established HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n";
@@ -184,7 +184,7 @@ fn a_full_disk_is_named_with_its_remedy_and_nothing_is_voted_until_there_is_room
     let recovered = "the state file was written: this agent can vote in bootstrap again";
     assert!(c.log().contains(recovered), "{}", c.log());
     assert_eq!(c.log().matches("ERROR").count(), 1, "told once, not at every attempt");
-    // After the founding, a report that is not on disk is not acknowledged.
+    // After bootstrap, a report that is not on disk is not acknowledged.
     let (filler, before) = (fill(&c), record());
     let (status, detail) = establish(c.http, &cluster, 1);
     assert_eq!(status, 503, "{detail}");
@@ -196,7 +196,7 @@ fn a_full_disk_is_named_with_its_remedy_and_nothing_is_voted_until_there_is_room
     assert_resets_only_if_written(&c);
 }
 
-/// Asserts that a reset that the disk refuses forgets nothing and says so, and that one that is acknowledged is done.
+/// Asserts that a reset that cannot be written changes nothing and says so, and that an acknowledged reset is on disk.
 fn assert_resets_only_if_written(agent: &Agent) {
     let id = || agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
     let reset = || agent.post("/v1/bootstrap/reset", r#"{"i_will_lose_data":true}"#);
@@ -236,7 +236,7 @@ fn a_disk_that_is_read_only_broken_or_slow_loses_nothing_that_was_acknowledged()
     run_beside(&c, "umount \"$0\"");
     within(RECOVERED, || no_fault(&c));
     assert_eq!(config_index(&c), 2, "what was in doubt is done");
-    // The disk is broken, and the agent crashes before it is whole again.
+    // The disk is broken, and the agent crashes before it recovers.
     let broken = Spoiled::new(&c, "error=EIO");
     assert_refused(&c, &cluster, 3, "Input/output error (os error 5); check the disk");
     within(BOUND, || all_say([&a, &b, &c], &ALL));
@@ -276,7 +276,7 @@ fn a_disk_that_is_read_only_broken_or_slow_loses_nothing_that_was_acknowledged()
     }
 }
 
-/// Asserts that a report is not acknowledged, and that the fault is told with its remedy while everything else goes on.
+/// Asserts that a report is not acknowledged, and that the agent reports the fault and its fix while staying live.
 fn assert_refused(agent: &Agent, cluster: &str, index: u32, why: &str) {
     let (status, detail) = establish(agent.http, cluster, index);
     assert_eq!(status, 503, "{detail}");

@@ -1,4 +1,5 @@
-//! Real etcd, started from the decision: founded, restarted without one for good, and joined by a new one.
+//! Tests real etcd started from the agent's decision: bootstrap, restart with one member permanently lost, and a new
+//! member joining.
 
 use std::{
     fs,
@@ -18,10 +19,11 @@ use crate::{
 };
 
 pub(super) const PARTS: [(&str, &str); 2] = [("etcd", "etcd-server"), ("etcdctl", "etcd-client")];
-/// Time for an election, and for the five seconds that etcd wants its members connected before it takes another.
+/// Timeout that covers an election, plus the five seconds for which etcd requires its members to be connected before it
+/// adds another.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 
-/// An agent and its etcd, on an address of their own, where both have their default ports.
+/// An agent and its etcd, using their default ports on a dedicated address.
 pub(super) struct Pair {
     pub(super) agent: Agent,
     pub(super) server: Option<Child>,
@@ -115,7 +117,7 @@ pub(super) fn etcdctl(pair: &Pair, words: &[&str]) -> Result<String, String> {
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
-/// Waits until each of these answers reads and writes that need a leader.
+/// Waits until each of these servers can serve requests that need a leader.
 #[track_caller]
 pub(super) fn wait_for_health<'a>(pairs: impl IntoIterator<Item = &'a Pair>) {
     for pair in pairs {
@@ -149,9 +151,9 @@ pub(super) fn wait_for_quorum(pair: &Pair, voters: u64, alive: u64) {
     });
 }
 
-/// Replaces a member that is lost for good by a new one, as an operator does:
-/// `etcdctl member remove`, a report of the voters that are left, and `etcdctl member add`. The report comes before
-/// the new one starts: etcd refuses an `--initial-cluster` that lists other members than the cluster has.
+/// Replaces a permanently lost member as an operator would: `etcdctl member remove`, a report of the remaining voters,
+/// then `etcdctl member add`. The report must precede the new member's start, because etcd refuses an
+/// `--initial-cluster` that differs from the cluster's members.
 fn replace(dead: &str, left: &[Pair], fourth: &Pair) {
     let listed = members(&left[0]).unwrap();
     let member = listed.iter().find(|member| member["name"] == dead).unwrap();
@@ -168,7 +170,7 @@ fn replace(dead: &str, left: &[Pair], fourth: &Pair) {
     within(PATIENCE, || etcdctl(&left[0], &["member", "add", "d", &peers]));
 }
 
-/// Founds a cluster of a, b and c; returns them and the seeds with which they found each other.
+/// Bootstraps a cluster of a, b and c; returns them and their seeds.
 #[track_caller]
 fn found_three() -> (Vec<Pair>, String) {
     let (addrs, seeds) = cluster::addrs(3);
@@ -215,7 +217,7 @@ fn etcd_is_founded_survives_a_loss_and_is_joined() {
     replace("a", &pairs, &fourth);
     fourth.exec();
     wait_for_health([&fourth]);
-    // A member has a name from its start on.
+    // A member has no name until it has started.
     within(PATIENCE, || check_names(&[&pairs[0], &pairs[1], &fourth], &members(&fourth)?));
     assert_eq!(etcdctl(&fourth, &["get", "key"]).unwrap(), "key\nbefore\n");
     let log = fourth.log();
@@ -228,8 +230,8 @@ fn etcd_is_founded_survives_a_loss_and_is_joined() {
     wait_for_quorum(&fourth, 3, 3);
 }
 
-/// All but one lose everything. Beside the survivor, which is down at first, enough fresh servers for a new cluster come
-/// up; with the strict seed gate they wait for it, and join it once it is back.
+/// All hosts but one lose everything. While the survivor is down, enough fresh servers for a new cluster start. With
+/// the strict seed gate they wait for the survivor, and join its cluster once it is back.
 #[test]
 fn beside_one_survivor_no_second_cluster_is_founded() {
     need(&PARTS);
@@ -243,7 +245,7 @@ fn beside_one_survivor_no_second_cluster_is_founded() {
         pair.kill();
     }
     let mut survivor = pairs.remove(0);
-    // The directories of the others go with them.
+    // Dropping the other hosts deletes their directories.
     drop(pairs);
 
     let fresh = [("b", addrs[1].clone()), ("c", addrs[2].clone()), ("d", cluster::loopback().to_string())];
@@ -256,7 +258,7 @@ fn beside_one_survivor_no_second_cluster_is_founded() {
     for pair in &fresh {
         wait_until(&pair.agent, "/v1/bootstrap", gated);
     }
-    // Longer than the patience, after which the gate would let them pass if it were not strict.
+    // Longer than the timeout after which a non-strict seed gate would open.
     let Ended { code, .. } = run(["wait", "--for", "bootstrap", "--timeout", "12s", &fresh[0].agent.at()]);
     assert_ne!(code, 0, "a server has decided");
     for pair in &fresh {
@@ -273,7 +275,7 @@ fn beside_one_survivor_no_second_cluster_is_founded() {
     wait_until(&survivor.agent, "/v1/quorum", |quorum| {
         quorum["has_quorum"] == false && quorum["voters"] == 3
     });
-    // One of three elects no leader, and the fresh servers are no members of its group.
+    // One voter of three cannot elect a leader, and the fresh servers are not members of its cluster.
     assert!(etcdctl(&survivor, &["put", "key", "after"]).is_err());
     for pair in &fresh {
         assert!(etcdctl(pair, &["put", "key", "after"]).is_err(), "{} has founded", pair.addr);

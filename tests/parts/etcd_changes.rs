@@ -1,4 +1,5 @@
-//! Changes of an etcd's members that come at a bad moment, or over certificates; founded by the commands of docs/servers/etcd.md.
+//! Tests etcd membership changes at awkward moments and over TLS. Clusters are bootstrapped with the commands in
+//! docs/servers/etcd.md.
 
 use std::{fs, path::Path, process::Command};
 
@@ -27,14 +28,14 @@ fn site(more: &[&str]) -> Site {
     Site::of(include_str!("../../docs/servers/etcd.md"), PLACES, more)
 }
 
-/// The addresses of the members for each other, by the word of the etcd at `host`.
+/// Returns the members' peer addresses, as reported by the etcd at `host`.
 fn addresses(host: &Host) -> Vec<String> {
     let answer = host.agent.get("/v1/voters").json();
     let members = answer["members"].as_array().unwrap().iter();
     members.map(|member| member["address"].as_str().unwrap().to_owned()).collect()
 }
 
-/// The unit that is shipped, beside the agent of the page.
+/// Runs the shipped systemd unit's command with the agent command from the documentation.
 #[test]
 fn the_shipped_unit_starts_an_etcd_that_votes() {
     const OF_THE_UNIT: Places = &[
@@ -81,8 +82,8 @@ fn a_voter_that_comes_back_at_another_address_votes_again() {
     moved.wait_for_voters(&["a", "b", "c"]);
 }
 
-/// A founder's host is lost right after the founding, and set up anew under its old name and address. Its blank server would have the
-/// vote of the one that is gone.
+/// A founder's host is lost right after bootstrap and rebuilt with its old name and address. Its empty server must not
+/// inherit the lost server's vote.
 #[test]
 fn a_new_host_at_the_place_of_a_dead_one_waits_for_a_vote_of_its_own() {
     let site = site(&["--replace-failed", "5s"]);
@@ -95,13 +96,13 @@ fn a_new_host_at_the_place_of_a_dead_one_waits_for_a_vote_of_its_own() {
     anew.wait_for_voters(&["a", "b", "c"]);
 }
 
-/// Puts a copy of one directory in the place of another.
+/// Replaces the directory `to` with a copy of `from`.
 fn copy(from: &Path, to: &Path) {
     fs::remove_dir_all(to).ok();
     assert!(Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
 }
 
-/// It lacks what it has acknowledged since.
+/// A server restored from a backup lacks the writes that it has acknowledged since.
 #[test]
 fn an_etcd_from_a_backup_is_not_started_until_an_operator_has_spoken() {
     let site = site(&[]);
@@ -125,7 +126,7 @@ fn an_etcd_from_a_backup_is_not_started_until_an_operator_has_spoken() {
     };
     hosts.iter().for_each(|host| _ = within(PATIENCE, || is_seen(host)));
 
-    // One alone is replaced.
+    // A single restored server is replaced.
     hosts[2].kill_server();
     copy(&backup(&hosts[2]), &hosts[2].data());
     hosts[2].exec();
@@ -135,7 +136,7 @@ fn an_etcd_from_a_backup_is_not_started_until_an_operator_has_spoken() {
     hosts[0].command(&["voters", "replace", "c", "--yes"]);
     hosts[0].wait_for_voters(&["a", "b", "c"]);
 
-    // All were set back: one goes on.
+    // All servers were restored: the cluster is recovered from one of them.
     for host in &mut hosts[..2] {
         host.kill_server();
         copy(&backup(host), &host.data());
@@ -149,7 +150,7 @@ fn an_etcd_from_a_backup_is_not_started_until_an_operator_has_spoken() {
     hosts[0].wait_for_voters(&["a", "b"]);
 }
 
-/// Both ports of each etcd take none but who has a certificate of its authority.
+/// The client and peer ports of each etcd both require a certificate signed by its CA.
 #[cfg(feature = "tls")]
 #[test]
 fn members_come_and_go_over_client_certificates() {
@@ -169,7 +170,7 @@ fn members_come_and_go_over_client_certificates() {
     let page = include_str!("../../docs/servers/etcd.md");
     let mut site = Site::of(page, SECURED, &more);
     let addrs = site.addrs.iter().chain([&fourth]).map(String::as_str);
-    // etcd looks whether the certificate is that of the address from which a member connects: on this host, the first of all.
+    // etcd checks a peer's certificate against its source address, which on loopback is 127.0.0.1.
     let addrs: Vec<&str> = addrs.chain(["127.0.0.1"]).collect();
     super::etcd_server::certify(&dir.0, &addrs);
     site.add(
@@ -207,7 +208,7 @@ fn an_etcd_whose_first_start_failed_votes_once_the_reason_is_gone() {
     site(&[]).found_with_all_taken(2380);
 }
 
-/// The files that it had written by then are no log, and nobody has its word for anything.
+/// The files that etcd wrote before it died are not a Raft log, and it has acknowledged nothing.
 #[test]
 fn an_etcd_that_died_before_its_log_was_whole_begins_anew() {
     need(&[("strace", "strace")]);

@@ -1,4 +1,5 @@
-//! An etcd that grows and is repaired by its agents: admitted, promoted, replaced, with a group key and without.
+//! Tests that agents grow and repair an etcd cluster by admitting, promoting and replacing members, with and without a
+//! gossip encryption key.
 
 use std::{fs, time::Duration};
 
@@ -16,17 +17,17 @@ use crate::{
     running::{Dir, run},
 };
 
-/// A cluster that grows: the flags of all its agents.
+/// The flags shared by all agents of a growing cluster.
 struct Site {
     seeds: String,
     key: Option<String>,
     more: Vec<String>,
-    /// Keeps the key's file.
+    /// Keeps the key file from being deleted.
     _dir: Dir,
 }
 
 impl Site {
-    /// Three pairs that have founded.
+    /// Bootstraps a cluster of three hosts.
     #[track_caller]
     fn found(has_key: bool, more: &[&str]) -> (Self, Vec<Pair>) {
         need(&PARTS);
@@ -60,14 +61,14 @@ impl Site {
     }
 }
 
-/// The names of those that vote, by the word of the etcd at `pair`.
+/// Returns the voters' names, as reported by the etcd at `pair`.
 fn voters(pair: &Pair) -> Result<Vec<String>, String> {
     let votes = |member: &&Value| member["isLearner"] != true && member["name"] != "";
     let listed = members(pair)?;
     Ok(listed.iter().filter(votes).map(|member| member["name"].as_str().unwrap_or("-").to_owned()).collect())
 }
 
-/// Waits until exactly these vote; returns the time that it took.
+/// Waits until exactly these members are voters; returns the time taken.
 #[track_caller]
 fn wait_for_voters(pair: &Pair, wanted: &[&str], patience: Duration) -> Duration {
     let (_, took) = within(patience, || {
@@ -81,7 +82,7 @@ fn wait_for_voters(pair: &Pair, wanted: &[&str], patience: Duration) -> Duration
     took
 }
 
-/// A client that writes all the time, each value once.
+/// Starts a client that writes continuously, each value once.
 fn write_to(pairs: &[&Pair]) -> Writer<u32> {
     let endpoints: Vec<String> = pairs.iter().map(|pair| pair.client()).collect();
     let endpoints = endpoints.join(",");
@@ -95,7 +96,7 @@ fn write_to(pairs: &[&Pair]) -> Writer<u32> {
     })
 }
 
-/// Ends a client, and checks that each write that was acknowledged is there at `pair`.
+/// Stops a client, and checks that every acknowledged write can be read at `pair`.
 #[track_caller]
 fn check(writer: Writer<u32>, pair: &Pair) {
     let acknowledged = writer.end();
@@ -124,14 +125,14 @@ fn a_fourth_votes_without_a_hand() {
     );
     check(writer, &fourth);
 
-    // Two more at once: one after the other.
+    // Two more servers start at once, and are admitted one at a time.
     let mut more = [site.fourth("e"), site.fourth("f")];
     more.iter_mut().for_each(|pair| pair.exec_with(&[]));
     wait_for_voters(&pairs[0], &["a", "b", "c", "d", "e", "f"], PATIENCE * 2);
     wait_for_health(&more);
 }
 
-/// The reason that the agent shows first.
+/// Waits until the agent's first reason has this code; returns its message.
 #[track_caller]
 fn wait_for_reason(pair: &Pair, code: &str) -> String {
     let answer = wait_until(&pair.agent, LOOK, |answer| answer["reasons"][0]["code"] == code);
@@ -151,14 +152,14 @@ fn a_dead_voter_is_replaced_by_a_joiner_without_a_hand() {
     println!("a dead voter was replaced {took:?} after it was told so");
     check(writer, &fourth);
 
-    // Back again with its data, it is told that it was removed.
+    // The old voter returns with its data, and learns that it was removed.
     pairs[2].agent.restart();
     pairs[2].exec_with(&[]);
     wait_for_reason(&pairs[2], "removed_voter");
     assert_eq!(voters(&pairs[0]), Ok(["a", "b", "d"].map(str::to_owned).to_vec()));
 }
 
-/// A host is stopped in good order, and a fourth runs without a vote already.
+/// A host shuts down gracefully while a fourth is already running as a learner.
 #[test]
 fn a_spare_takes_the_place_of_a_voter_that_has_left() {
     let (site, mut pairs) = Site::found(true, &["--replace-failed", "5s", "--voters", "3"]);
@@ -221,7 +222,7 @@ fn without_a_group_key_nobody_is_admitted_by_himself() {
         assert!(refused.code == 1 && refused.error.contains(wanted), "{refused:?}");
     }
 
-    // The joiner's own agent is no voter's: its wishes are not taken.
+    // The joining server's agent is not a voter's agent, so its membership change requests are refused.
     let refused = run(["voters", "add", "d", "--yes", &fourth.agent.at()]);
     assert_eq!(refused.code, 1);
     assert!(refused.error.contains("run the command on one of them"), "{refused:?}");
@@ -229,7 +230,7 @@ fn without_a_group_key_nobody_is_admitted_by_himself() {
     wait_for_voters(&pairs[0], &["a", "b", "c", "d"], PATIENCE);
 }
 
-/// An agent that does not stand beside the leader.
+/// Returns a host whose server is not the leader.
 fn follower(pairs: &[Pair]) -> &Pair {
     let leads = |pair: &&Pair| {
         let driver = pair.agent.get("/v1/self").json()["driver"].clone();
@@ -238,7 +239,7 @@ fn follower(pairs: &[Pair]) -> &Pair {
     pairs.iter().find(|pair| !leads(pair)).unwrap()
 }
 
-/// Carries out the command about voters that a message names, for this node; returns what it said.
+/// Runs the `voters` command that a message suggests, for this node; returns its standard error.
 #[track_caller]
 fn carry_out(pair: &Pair, message: &str, node: &str) -> String {
     let (_, command) = message.split_once("`chronik-agent voters ").unwrap_or_else(|| panic!("{message}"));
@@ -343,7 +344,7 @@ fn a_lost_majority_is_recovered_by_one_command_and_grows_again() {
     };
     wait_until(&pairs[0].agent, LOOK, alone);
 
-    // The others come back with the data of before, and are members again once that is gone.
+    // The others return with their old data, and rejoin once it is deleted.
     for pair in &mut pairs[1..] {
         pair.agent.restart();
         pair.exec_with(&[]);

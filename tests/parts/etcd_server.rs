@@ -1,4 +1,4 @@
-//! Agents with `--server etcd`: the driver asks the real etcd, and nobody reports anything by hand.
+//! Tests agents with `--server etcd`: the driver queries a real etcd, and no manual reports are needed.
 
 use std::fs;
 
@@ -14,7 +14,7 @@ use crate::{
     founding_api::{LOOK, wait_until},
 };
 
-/// Agents with a driver, each with its etcd under `exec`, which is told neither template nor data directory.
+/// Bootstraps agents with a driver, each running etcd through `exec` without a template or data directory flag.
 #[track_caller]
 fn found(names: &[&str]) -> (Vec<Pair>, String) {
     let (addrs, seeds) = cluster::addrs(names.len());
@@ -42,7 +42,7 @@ fn wait_for_report(pair: &Pair, decision: &str, voters: usize) -> Value {
     })
 }
 
-/// The driver's word on its server.
+/// Waits until the driver's status satisfies a condition, and returns it.
 #[track_caller]
 fn wait_for_driver(pair: &Pair, is_so: impl Fn(&Value) -> bool) -> Value {
     wait_until(&pair.agent, "/v1/self", |answer| is_so(&answer["driver"]))["driver"].clone()
@@ -68,7 +68,7 @@ fn a_cluster_is_reported_by_itself_and_so_is_a_loss() {
         pairs.iter().filter(|pair| pair.agent.get("/metrics").body.contains("chronik_agent_server_leads 1"));
     assert_eq!(leaders.count(), 1);
 
-    // One stops: its agent lives, and everybody hears that its server is silent.
+    // One server stops: its agent stays alive, and all agents learn that the server is unresponsive.
     pairs[2].kill_server();
     for pair in &pairs {
         wait_until(&pair.agent, "/v1/members", |answer| {
@@ -85,12 +85,12 @@ fn a_cluster_is_reported_by_itself_and_so_is_a_loss() {
         "{trouble}"
     );
 
-    // With its data it goes on.
+    // Restarted with its data, the server resumes.
     pairs[2].exec_with(&[]);
     wait_for_quorum(&pairs[0], 3, 3);
     assert_eq!(etcdctl(&pairs[0], &["put", "key", "acknowledged"]).unwrap(), "OK\n");
 
-    // Without, it is told so, and not started.
+    // Without its data, the server is held back with a reason.
     pairs[2].kill_server();
     fs::remove_dir_all(pairs[2].data().join("member")).unwrap();
     pairs[2].exec_with(&[]);
@@ -99,7 +99,7 @@ fn a_cluster_is_reported_by_itself_and_so_is_a_loss() {
     });
     pairs[2].kill_server();
 
-    // It is replaced by a fourth with etcd's own tool: every agent hears of both from its own server.
+    // A fourth server replaces it through `etcdctl`: every agent learns of both changes from its local server.
     let listed = members(&pairs[0]).unwrap();
     let lost = listed.iter().find(|member| member["name"] == "c").unwrap();
     let lost = format!("{:x}", lost["ID"].as_u64().unwrap());
@@ -128,7 +128,7 @@ fn an_etcd_of_another_cluster_reports_nothing_and_is_told_so() {
     }
     pairs[2].kill_server();
     fs::remove_dir_all(pairs[2].data()).unwrap();
-    // Somebody starts an etcd of its own there.
+    // An unrelated etcd is started at the same address.
     let (peer, client, data) = (pairs[2].peer(), pairs[2].client(), pairs[2].data());
     let server = std::process::Command::new("etcd")
         .args(["--name", "x", "--data-dir", data.to_str().unwrap(), "--listen-peer-urls", &peer])
@@ -141,7 +141,7 @@ fn an_etcd_of_another_cluster_reports_nothing_and_is_told_so() {
     wait_until(&pairs[2].agent, LOOK, |answer| {
         answer["decision"] == "wait" && answer["reasons"][0]["code"] == "server_disagrees"
     });
-    // While it starts it may break off an answer.
+    // While etcd is starting, it may cut a response short.
     wait_for_driver(&pairs[2], |driver| {
         let trouble = driver["troubles"][0].as_str().unwrap_or_default();
         trouble.contains("is in the wrong cluster") && trouble.contains(&client)
@@ -166,7 +166,7 @@ fn a_driver_that_asks_the_server_of_another_agent_says_so() {
     assert_eq!(lost.agent.get("/v1/self").json()["server"], Value::Null, "it attests nothing");
 }
 
-/// Makes a certificate for these addresses that an authority of its own has signed, in files of this directory.
+/// Creates a CA and a certificate for these addresses signed by it, as files in this directory.
 #[cfg(feature = "tls")]
 pub(super) fn certify(dir: &std::path::Path, addrs: &[&str]) {
     let addrs = addrs.join(",IP:");
@@ -240,7 +240,7 @@ fn an_etcd_that_wants_certificates_is_asked_by_tls() {
     wait_for_report(&pair, "resume", 1);
     wait_for_driver(&pair, |driver| driver["leader"]["name"] == "a" && driver["troubles"] == json!([]));
 
-    // Files are read again: without a certificate that etcd takes, and without one that proves etcd, nothing is believed.
+    // The files are re-read: the driver gets no answer without a valid client key, or without a CA that verifies etcd.
     for name in ["key.pem", "ca.pem"] {
         let right = fs::read(file(name)).unwrap();
         fs::write(file(name), "no PEM").unwrap();
@@ -255,7 +255,7 @@ fn an_etcd_that_wants_certificates_is_asked_by_tls() {
         fs::write(file(name), right).unwrap();
         wait_for_driver(&pair, |driver| driver["answers"] == true);
     }
-    // Of another authority.
+    // A certificate of a different CA.
     let other = crate::running::Dir::new();
     certify(&other.0, &[&addr]);
     fs::copy(other.0.join("ca.pem"), file("ca.pem")).unwrap();

@@ -1,4 +1,4 @@
-//! An etcd that its agents know by the three programs of docs/servers/hooks.md alone.
+//! Tests an etcd cluster that its agents manage only through the three hook programs in docs/servers/hooks.md.
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
@@ -13,7 +13,7 @@ use crate::{
     running::{Dir, run},
 };
 
-/// Writes the programs of the page, each of which has its name in its second line.
+/// Writes the documented hook programs to files; the second line of each gives its name.
 fn write_programs(page: &str, dir: &Dir) -> String {
     let programs: Vec<&str> = page.split("```sh\n#!/bin/sh\n").skip(1).collect();
     for program in &programs {

@@ -1,4 +1,5 @@
-//! A provider that stays down because a name is unknown, and the line that says so: `/etc/hosts` of the agent's own ends it.
+//! Tests the log message for a provider that keeps failing on an unknown host name, and its recovery once the agent's
+//! private `/etc/hosts` lists the name.
 
 use std::{fs, time::Duration};
 

@@ -1,4 +1,5 @@
-//! The files for Prometheus and Grafana in `deploy/`: a real Prometheus watches real agents, of which some die.
+//! Tests the Prometheus and Grafana files in `deploy/`: a real Prometheus scrapes real agents, some of which are
+//! killed.
 
 use std::{
     collections::BTreeSet,
@@ -26,7 +27,7 @@ fn deployed(file: &str) -> String {
     format!("{}/deploy/{file}", env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The metrics that a text names.
+/// Returns the metric names that occur in a text.
 fn metrics(text: &str) -> BTreeSet<&str> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words.filter(|word| word.starts_with("chronik_agent_")).collect()
@@ -67,7 +68,7 @@ fn the_rules_and_the_metrics_are_as_promtool_wants_them() {
     }
 }
 
-/// A Prometheus that asks these agents every second, with our rules, of which none waits before it fires.
+/// A Prometheus that scrapes the agents every second, with the shipped alert rules changed to fire immediately.
 struct Prometheus {
     at: String,
     _daemon: Daemon,
@@ -106,7 +107,7 @@ impl Prometheus {
     }
 }
 
-/// The rest need a broken disk or two clusters of one name; their rules are tried by promtool alone.
+/// The remaining alerts need a broken disk or a split brain, so only promtool tests their rules.
 #[test]
 fn outages_fire_the_alerts() {
     need(&PARTS);
@@ -120,7 +121,7 @@ fn outages_fire_the_alerts() {
         if fired == wanted { Ok(()) } else { Err(format!("{fired:?}")) }
     };
     within(Duration::from_secs(30), || says(&["ProviderFails", "ServerWaits"]));
-    // A server that reports itself twice, and never again.
+    // A server reports its state twice and then stops reporting.
     for _ in 0..2 {
         let report = agents[0].put("/v1/server", r#"{"server_id": "s1", "has_state": true}"#);
         assert_eq!(report.status(), 200, "{}", report.body);

@@ -1,4 +1,5 @@
-//! Real NATS servers with JetStream, started by the commands of docs/servers/nats.md: founded, grown and repaired by their agents.
+//! Tests that agents bootstrap, grow and repair real NATS JetStream clusters, started with the commands in
+//! docs/servers/nats.md.
 
 use std::{
     fs,
@@ -26,10 +27,10 @@ fn site(more: &[&str]) -> Site {
     Site::of(include_str!("../../docs/servers/nats.md"), places, more)
 }
 
-/// A client of one server, by the plain protocol.
+/// A minimal client that speaks the NATS text protocol to one server.
 struct Client {
     stream: BufReader<TcpStream>,
-    /// The subject of its answers.
+    /// The subject on which replies arrive.
     inbox: String,
 }
 
@@ -57,7 +58,7 @@ impl Client {
         Ok(line.trim_end().to_owned())
     }
 
-    /// The answer to a request, or to a message for a stream.
+    /// Publishes a request or a stream message, and returns the reply.
     fn ask(&mut self, subject: &str, body: &str) -> io::Result<Value> {
         let request = format!("PUB {subject} {} {}\r\n{body}\r\n", self.inbox, body.len());
         self.send(&request)?;
@@ -75,7 +76,8 @@ impl Client {
     }
 }
 
-/// Makes a stream on three servers, and writes numbers to it at these hosts, each of which gets a place in it.
+/// Creates a stream with three replicas, and starts writing numbers to it through these hosts. Each number is recorded
+/// with its sequence number.
 fn write_at(hosts: &[Host]) -> Writer<(u32, u64)> {
     let stream = json!({"name": "S", "subjects": ["s"], "num_replicas": 3}).to_string();
     within(PATIENCE, || {
@@ -85,7 +87,7 @@ fn write_at(hosts: &[Host]) -> Writer<(u32, u64)> {
             _ => Err(made.to_string()),
         })
     });
-    // Its three servers have elected a leader once one message is acknowledged: a host may die from then on.
+    // An acknowledged message shows that the replicas have elected a leader, so a host may fail from then on.
     within(PATIENCE, || {
         let wrote = Client::open(&hosts[0].addr).and_then(|mut it| it.ask("s", "first"));
         let wrote = wrote.map_err(|error| error.to_string())?;
@@ -102,7 +104,7 @@ fn write_at(hosts: &[Host]) -> Writer<(u32, u64)> {
     })
 }
 
-/// Waits until the stream has some messages, and each of its three servers all of them.
+/// Waits until the stream has some messages and all three replicas are up to date.
 fn wait_until_whole(host: &Host) {
     within(PATIENCE, || {
         let told = Client::open(&host.addr).and_then(|mut it| it.ask("$JS.API.STREAM.INFO.S", ""));
@@ -118,7 +120,7 @@ fn wait_until_whole(host: &Host) {
     });
 }
 
-/// Ends a client, and checks that all that was acknowledged is there still; returns how much that was.
+/// Stops a client, and checks that every acknowledged message still exists; returns their number.
 #[track_caller]
 fn check(writer: Writer<(u32, u64)>, host: &Host) -> usize {
     let acknowledged = writer.end();
@@ -126,7 +128,7 @@ fn check(writer: Writer<(u32, u64)>, host: &Host) -> usize {
     acknowledged.len()
 }
 
-/// Checks that each of these messages is there still, by the word of the server at `host`.
+/// Checks that each of these messages can still be read from the server at `host`.
 #[track_caller]
 fn check_all(acknowledged: &[(u32, u64)], host: &Host) {
     within(PATIENCE, || {
@@ -148,7 +150,7 @@ fn a_dead_nats_is_replaced() {
     let mut hosts = site.found();
     let writer = write_at(&hosts[..2]);
 
-    // One dies for good, and another host is started.
+    // One host fails permanently, and a new one is started.
     hosts[2].kill();
     hosts.push(site.host("d"));
     hosts[3].exec();
@@ -156,14 +158,15 @@ fn a_dead_nats_is_replaced() {
     assert!(said.starts_with("voter c is gone and not replaced yet"), "{said}");
     hosts[0].wait_for_voters(&["a", "b", "d"]);
 
-    // It comes back with its data, and is not let in again.
+    // The old host returns with its data, and is not readmitted.
     hosts[2].agent.restart();
     hosts[2].exec();
     hosts[2].wait_for_reason("removed_voter");
     check(writer, &hosts[0]);
 }
 
-/// Not after the death of another one: on a busy machine NATS 2.9 may lose a stream that was copied to a newcomer a moment ago.
+/// This is not tested after another server's failure: on a busy machine, NATS 2.9 may lose a stream that was just
+/// copied to a new server.
 #[test]
 fn a_lost_disk_of_a_nats_is_filled_again() {
     let site = site(&[]);
@@ -171,9 +174,9 @@ fn a_lost_disk_of_a_nats_is_filled_again() {
     let writer = write_at(&hosts);
     wait_until_whole(&hosts[0]);
 
-    // All are down, and one comes back without its disk: the leader knows it by its id alone. They end in good order, since NATS
-    // itself loses what it has just acknowledged if all are killed at once. Nothing is written meanwhile: what only the last two have
-    // would be lost with one of them.
+    // All servers stop, and one returns without its disk, so the leader knows it only by its id. They shut down
+    // gracefully, because NATS loses recently acknowledged writes if all servers are killed at once. Nothing is written
+    // meanwhile: a write held only by the last two servers would be lost with one of them.
     let acknowledged = writer.end();
     hosts.iter_mut().for_each(Host::stop_server);
     fs::remove_dir_all(hosts[1].data()).unwrap();

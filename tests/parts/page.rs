@@ -1,4 +1,4 @@
-//! The page in a real browser, which `page.py` drives.
+//! Tests the web UI in a real browser, driven by `page.py`.
 
 use std::{path::Path, process::Command};
 
@@ -22,6 +22,6 @@ fn the_page_shows_a_death_and_is_for_everybody() {
     let mut found: Value = serde_json::from_slice(&looked.stdout).unwrap();
     let seen = found.as_object_mut().unwrap().remove("seen_ms").unwrap().as_u64().unwrap();
     assert_eq!(found, json!({"violations": [], "errors": [], "scrolled": []}));
-    // A second on a machine that is idle; here others run at the same time.
+    // This takes a second on an idle machine, but other tests run concurrently.
     assert!(seen < 5000, "the page showed the death after {seen} ms");
 }

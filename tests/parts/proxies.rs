@@ -1,5 +1,5 @@
-//! nginx, HAProxy and Envoy before an agent, each configured by its example in docs/how-to/proxy.md. Envoy's program is that of
-//! `ENVOY`, since Debian has none.
+//! Tests nginx, HAProxy and Envoy in front of an agent, each configured from its example in docs/how-to/proxy.md.
+//! `ENVOY` names the Envoy binary, since Debian has no package for it.
 
 use std::{
     io::{BufRead as _, BufReader},
@@ -19,7 +19,7 @@ use crate::{
 const PAGE: &str = include_str!("../../docs/how-to/proxy.md");
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The page's example for this proxy, with addresses of this test in place of its own.
+/// Returns the documented example for this proxy, with this test's addresses substituted.
 fn example(language: &str, addresses: [(&str, String); 2]) -> String {
     let (_, example) = PAGE.split_once(&format!("```{language}\n")).unwrap();
     let (example, _) = example.split_once("```").unwrap();
@@ -36,7 +36,7 @@ fn curl(url: &str, more: &[&str]) -> Result<String, String> {
     if output.status.success() { Ok(text) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
 }
 
-/// Asserts that page, answers and events come through.
+/// Asserts that the web UI, API responses and events pass through the proxy.
 fn check(port: u16) {
     let at = format!("http://127.0.0.1:{port}/agent/");
     let (page, _) = within(PATIENCE, || curl(&at, &[]));
@@ -51,7 +51,7 @@ fn check(port: u16) {
     let mut listening = listening.spawn().unwrap();
     let lines = BufReader::new(listening.stdout.take().unwrap()).lines().map_while(Result::ok);
     let told: Vec<_> = lines.take_while(|line| !line.starts_with("event: bootstrap")).collect();
-    // It would go on for twenty seconds.
+    // The stream stays open for twenty seconds, so curl must still be running.
     assert!(listening.try_wait().unwrap().is_none(), "the events came at the end only: {told:?}");
     listening.kill().unwrap();
     listening.wait().unwrap();

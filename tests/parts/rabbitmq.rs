@@ -12,7 +12,8 @@ use crate::{
     running::run,
 };
 
-/// The program itself, as Debian's package has it: the one in the path gives up root, and can't read what is a test's.
+/// The real server script in Debian's package. The wrapper on `PATH` drops root privileges, and then cannot read the
+/// test's files.
 const SERVER: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
 
 fn site(more: &[&str]) -> Site {
@@ -25,8 +26,8 @@ fn site(more: &[&str]) -> Site {
     Site::of(include_str!("../../docs/servers/rabbitmq.md"), places, more)
 }
 
-/// Starts the server on this host for the first time. One host has one directory of Erlang's nodes, in which only one may be called
-/// `rabbit`: here each server has a directory of its own, and the others find it by the port of the page.
+/// Starts the server on this host for the first time. A host normally has one epmd, in which only one node may be
+/// called `rabbit`. Here each server has its own epmd, and its peers reach it on the documented port.
 fn start(host: &mut Host) {
     let names = TcpListener::bind(("127.0.0.1", 0)).unwrap().local_addr().unwrap().port();
     let addr = host.addr.replace('.', ",");
@@ -39,14 +40,14 @@ fn start(host: &mut Host) {
     host.set("RUNNING_UNDER_SYSTEMD", "1");
     host.set("ERL_CRASH_DUMP", "/dev/null");
     host.set("ERL_EPMD_PORT", &names.to_string());
-    // A port that nobody uses and that has to be free: one that the system gives to clients may be taken by then.
+    // This port is unused but must be free; an ephemeral port might be taken by then.
     host.set("RABBITMQ_DIST_PORT", "25673");
     host.set("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", &erlang);
     host.run_beside(&format!("exec epmd -port {names}"));
     host.exec();
 }
 
-/// The data that it has written by then is on nobody's list, and no trace of a member that was removed.
+/// The data written so far belongs to no listed member, and must not be mistaken for that of a removed member.
 #[test]
 fn a_rabbitmq_that_dies_in_its_first_start_is_started_again() {
     let site = site(&[]);
@@ -62,7 +63,7 @@ fn a_rabbitmq_that_dies_in_its_first_start_is_started_again() {
     hosts.iter().for_each(|host| host.wait_for_voters(&["a", "b", "c"]));
 }
 
-/// All others wait for it, since two nodes that begin at the same time may begin two clusters.
+/// All other founders wait for the first, because two nodes that start simultaneously may form two clusters.
 #[test]
 fn a_first_founder_that_is_gone_before_its_start_is_left_out() {
     let site = site(&[]);

@@ -1,4 +1,5 @@
-//! Real Redis servers with their Sentinels, started by the commands of docs/servers/redis.md: founded and repaired by their agents.
+//! Tests that agents bootstrap and repair real Redis servers with Sentinels, started with the commands in
+//! docs/servers/redis.md.
 
 use std::{
     io::{self, BufRead as _, BufReader, Write as _},
@@ -25,7 +26,7 @@ fn site(more: &[&str]) -> Site {
     Site::of(PAGE, places, more)
 }
 
-/// The first lines of the replies to these commands, once the password has been said.
+/// Authenticates, sends these commands, and returns the first line of each reply.
 fn ask(addr: &str, commands: &[&str]) -> io::Result<Vec<String>> {
     let stream = TcpStream::connect((addr, 6379))?;
     stream.set_read_timeout(Some(Duration::from_secs(2)))?;
@@ -41,7 +42,7 @@ fn ask(addr: &str, commands: &[&str]) -> io::Result<Vec<String>> {
     if is_let_in { commands.iter().map(reply).collect() } else { Err(io::ErrorKind::PermissionDenied.into()) }
 }
 
-/// Writes numbers at the master, wherever that is; one is acknowledged once another server has it, too.
+/// Starts writing numbers to the current master. A write counts as acknowledged once a replica has it.
 fn write_at(hosts: &[Host]) -> Writer<u32> {
     let addrs: Vec<String> = hosts.iter().map(|host| host.addr.clone()).collect();
     let (mut addrs, mut addr) = (addrs.into_iter().cycle(), None);
@@ -54,7 +55,7 @@ fn write_at(hosts: &[Host]) -> Writer<u32> {
     })
 }
 
-/// Checks that each of these numbers is there still, by the word of the server at `host`; returns how many they are.
+/// Stops a client, and checks that every acknowledged number still exists at `host`; returns their count.
 #[track_caller]
 fn check(writer: Writer<u32>, host: &Host) -> usize {
     let acknowledged = writer.end();
@@ -68,7 +69,7 @@ fn check(writer: Writer<u32>, host: &Host) -> usize {
     acknowledged.len()
 }
 
-/// The place of the host whose server leads.
+/// Returns the index of the host whose server is the master.
 #[track_caller]
 fn master(hosts: &[Host]) -> usize {
     let leads = |host: &Host| {
@@ -89,18 +90,18 @@ fn a_dead_master_is_replaced_and_a_lost_disk_is_filled_again() {
     hosts.swap(0, at);
     let writer = write_at(&hosts);
 
-    // The master dies for good, and another host is started.
+    // The master fails permanently, and a new host is started.
     hosts[0].kill();
     hosts.push(site.host("d"));
     hosts[3].exec();
     hosts[1].wait_for_voters(&living);
 
-    // It comes back with its data, and is not let in again.
+    // The old master returns with its data, and is not readmitted.
     hosts[0].agent.restart();
     hosts[0].exec();
     hosts[0].wait_for_reason("removed_voter");
 
-    // One loses its disk, once every Sentinel has heard of it: else it comes back without a command.
+    // A server loses its disk after every Sentinel has learned of it; any earlier, it would rejoin without a command.
     hosts[1..].iter().for_each(|host| host.wait_for_voters(&living));
     hosts[3].lose_disk();
     hosts[1].command(&["voters", "replace", "d", "--yes"]);
@@ -128,7 +129,7 @@ fn a_lost_majority_of_redis_is_recovered_by_one_command_and_grows_again() {
     let at = master(&hosts);
     hosts.swap(0, at);
     let writer = write_at(&hosts);
-    // One that followed is kept: it has all that was acknowledged.
+    // Keep a replica, which has all acknowledged writes.
     within(PATIENCE, || {
         ask(&hosts[1].addr, &["GET k20"])
             .map_err(|it| it.to_string())
@@ -154,7 +155,7 @@ fn a_lost_majority_of_redis_is_recovered_by_one_command_and_grows_again() {
     });
     hosts[1].wait_for_voters(&[&kept]);
 
-    // The others come back with the data of before, and are members again once that is gone.
+    // The others return with their old data, and rejoin once it is deleted.
     let others: Vec<&str> = ["a", "b", "c"].into_iter().filter(|name| *name != kept).collect();
     for at in [0, 2] {
         hosts[at].agent.restart();
@@ -162,12 +163,12 @@ fn a_lost_majority_of_redis_is_recovered_by_one_command_and_grows_again() {
         hosts[at].wait_for_reason("removed_voter");
         hosts[at].empty();
     }
-    // One alone takes nobody in by itself: it could do nothing until the second runs.
+    // A single server admits no other automatically, because it would be unavailable until the second one runs.
     hosts[1].command(&["voters", "add", others[0], "--yes"]);
     hosts[1].wait_for_voters(&["a", "b", "c"]);
     check(writer, &hosts[0]);
 
-    // The page says how it takes writes as before.
+    // Run the documented commands that restore the previous write settings.
     let (_, last) = PAGE.rsplit_once("```sh\n").unwrap();
     let (last, _) = last.split_once("```").unwrap();
     let dir = Dir::new();

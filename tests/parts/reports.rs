@@ -1,4 +1,5 @@
-//! Reports of other agents that need a network of their own: docs/reports.md lists them, `tests/reports.rs` has the others.
+//! Tests the problems reported against other agents that need a private network namespace. docs/reports.md lists them,
+//! and `tests/reports.rs` covers the rest.
 
 use std::{process::Command, time::Duration};
 
@@ -10,7 +11,7 @@ use crate::{
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A wrapper that runs a program in a network of its own, once this script has set that up.
+/// Returns a command wrapper that runs a program in a new network namespace, which this script sets up.
 fn apart(script: &str) -> Vec<String> {
     need_root();
     need(&[("unshare", "util-linux"), ("nsenter", "util-linux"), ("ip", "iproute2"), ("nft", "nftables")]);
@@ -45,7 +46,7 @@ fn an_address_that_comes_late_is_taken_over() {
                   ip addr add 203.0.113.9/24 dev eth0";
     let beside = ["--net", "--target", &agent.pid().to_string(), "sh", "-ec", script].map(str::to_owned);
     assert!(Command::new("nsenter").args(beside).status().unwrap().success());
-    // The next life's sockets are bound by then.
+    // When this line is logged, the next generation's sockets are bound.
     await_line(&agent, "advertised=203.0.113.9:7946");
     let api = agent.dir.0.join("api").display().to_string();
     let myself = over_unix(&api, "GET /v1/self HTTP/1.1\r\nHost: x\r\n").body;

@@ -1,4 +1,4 @@
-//! A program that its host starts again whenever it ends, as systemd does by the units in `deploy`.
+//! Restarts a program whenever it exits, as systemd does with the units in `deploy`.
 
 use std::{
     process::Command,
@@ -16,12 +16,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::site::PATIENCE;
 use crate::awaiting::within;
 
-/// Time before the next start: `RestartSec` of those units.
+/// Delay before a restart: the `RestartSec` of those units.
 const REST: Duration = Duration::from_secs(1);
 
-/// The program while it is to run.
+/// A supervised program.
 pub(super) struct Service {
-    /// The id of its present process.
+    /// The id of the current process.
     process: Arc<AtomicU32>,
     ends: Sender<()>,
     keeper: JoinHandle<()>,
@@ -46,12 +46,12 @@ impl Service {
         Self { process, ends, keeper }
     }
 
-    /// The id of its present process: another one after each start.
+    /// Returns the id of the current process, which changes with each restart.
     pub(super) fn process(&self) -> u32 {
         self.process.load(Ordering::Relaxed)
     }
 
-    /// Ends it by this signal, for good.
+    /// Stops the program with this signal, and does not restart it.
     pub(super) fn end(self, signal: Signal) {
         self.ends.send(()).ok();
         let mut told = None;

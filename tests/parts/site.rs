@@ -1,4 +1,4 @@
-//! Servers that are started by the very commands of their page: each beside an agent of its own, on a loopback address of its own.
+//! Starts servers with the exact commands in their documentation, each with its own agent and loopback address.
 
 use std::{
     fs,
@@ -26,27 +26,27 @@ use crate::{
     running::{Agent, Dir, program, run},
 };
 
-/// Time for a change of members, with all starts and elections that it takes, while five such clusters run beside this one.
+/// Timeout for a membership change, including all its starts and elections, while five other such clusters are running.
 pub(super) const PATIENCE: Duration = Duration::from_secs(180);
-/// Time between two writes, which leaves the processors to the servers.
+/// Interval between writes, which leaves CPU time for the servers.
 const PACE: Duration = Duration::from_millis(10);
-/// Words of the pages that stand for a place of the reader's own, and must be found there.
+/// Placeholders that each documented example must contain, and that the tests replace.
 const SEEDS: &str = "provider=dns name=_chronik._udp.example.com";
 const KEY: &str = "/etc/chronik-agent/key";
-/// The same for servers that have one.
+/// Placeholder for the secret file, for servers that have one.
 const SECRET: &str = "/etc/chronik-agent/secret";
-/// The word in that file.
+/// The password in the secret file.
 pub(super) const PASSWORD: &str = "hush";
 
-/// Pieces of a page, each with what stands for it here; `ADDR` and `DIR` are those of the host.
+/// Pairs of documented text and its replacement in a test; `ADDR` and `DIR` expand to the host's address and directory.
 pub(super) type Places = &'static [(&'static str, &'static str)];
 
-/// The commands of one page, for hosts that find each other.
+/// The commands of one documentation page, for a set of hosts that discover each other.
 pub(super) struct Site {
-    /// The commands of the page's first example: that of the agent, the one that starts the server, and what runs beside it.
+    /// The commands of the page's first example: the agent, the server's `exec`, then any companion processes.
     commands: Vec<String>,
     places: Places,
-    /// Further words for the agent, for `exec`, and for the server.
+    /// Extra arguments for the agent, for `exec`, and for the server.
     more: [Vec<String>; 3],
     pub(super) addrs: Vec<String>,
     key: String,
@@ -54,19 +54,19 @@ pub(super) struct Site {
     _dir: Dir,
 }
 
-/// An agent, and the server that `exec` starts beside it.
+/// An agent and its local server, which `exec` starts.
 pub(super) struct Host {
     pub(super) agent: Agent,
     pub(super) addr: String,
     pub(super) server: Option<Service>,
     exec: Vec<String>,
     beside: Vec<String>,
-    /// Groups of processes, each a command that runs beside the server.
+    /// One process group for each of the server's companion commands.
     groups: Vec<Child>,
 }
 
 impl Site {
-    /// The first example of this page, for agents with `more` flags.
+    /// Parses the first example of this page; the agents get `more` as extra flags.
     pub(super) fn of(page: &str, places: Places, more: &[&str]) -> Self {
         let (_, example) = page.split_once("```sh\n").unwrap();
         let (example, _) = example.split_once("```").unwrap();
@@ -86,33 +86,34 @@ impl Site {
         }
     }
 
-    /// Further words for `exec`, and for the server that it starts.
+    /// Adds arguments for `exec`, and for the server that it starts.
     #[cfg(feature = "tls")]
     pub(super) fn add(&mut self, exec: &[&str], server: &[&str]) {
         self.more[1].extend(owned(exec));
         self.more[2].extend(owned(server));
     }
 
-    /// Hosts `a`, `b`, `c` and so on, whose servers do not run yet.
+    /// Starts the agents of hosts `a`, `b`, `c` and so on, but not their servers.
     pub(super) fn hosts(&self) -> Vec<Host> {
         let names = ["a", "b", "c", "d", "e"].into_iter().zip(&self.addrs);
         names.map(|(name, addr)| self.host_in(Dir::new(), name, addr)).collect()
     }
 
-    /// Hosts `a`, `b` and `c`, whose servers have founded a cluster.
+    /// Bootstraps a cluster of hosts `a`, `b` and `c`.
     #[track_caller]
     pub(super) fn found(&self) -> Vec<Host> {
         let mut hosts = self.hosts();
         hosts.iter_mut().for_each(Host::exec);
         for host in &hosts {
             host.wait_for_voters(&["a", "b", "c"]);
-            // Servers that start for the first time are no outage.
+            // A first start must not be reported as an outage.
             assert!(!host.agent.log().contains("quorum-lost"), "{}", host.agent.log());
         }
         hosts
     }
 
-    /// Founds a cluster of `a`, `b` and `c` although a stranger had this port of the last one until the others had founded it.
+    /// Bootstraps a cluster of `a`, `b` and `c`, with this port occupied on `c` until the others have established the
+    /// cluster.
     #[track_caller]
     pub(super) fn found_with_taken(&self, port: u16) {
         let mut hosts = self.hosts();
@@ -123,7 +124,7 @@ impl Site {
         hosts[0].wait_for_voters(&["a", "b", "c"]);
     }
 
-    /// Founds a cluster of `a`, `b` and `c` although strangers had this port of all of them until a server had failed.
+    /// Bootstraps a cluster of `a`, `b` and `c`, with this port occupied on all hosts until a server has failed.
     #[track_caller]
     pub(super) fn found_with_all_taken(&self, port: u16) {
         let mut hosts = self.hosts();
@@ -132,7 +133,7 @@ impl Site {
         hosts.iter_mut().for_each(Host::exec);
         let process = |host: &Host| host.server.as_ref().unwrap().process();
         let first: Vec<u32> = hosts.iter().map(process).collect();
-        // Redis' founders wait for the first of them, which alone is started then.
+        // Only the first Redis founder is started at this point; the others wait for it.
         within(PATIENCE, || {
             let has_failed = hosts.iter().map(process).ne(first.iter().copied());
             if has_failed { Ok(()) } else { Err("no server has failed".to_owned()) }
@@ -141,12 +142,12 @@ impl Site {
         hosts[0].wait_for_voters(&["a", "b", "c"]);
     }
 
-    /// A further host.
+    /// Starts an additional host's agent.
     pub(super) fn host(&self, name: &str) -> Host {
         self.host_in(Dir::new(), name, &cluster::loopback().to_string())
     }
 
-    /// A host with its state in this directory.
+    /// Starts the agent of a host that keeps its state in this directory.
     pub(super) fn host_in(&self, dir: impl Into<Rc<Dir>>, name: &str, addr: &str) -> Host {
         let dir = dir.into();
         let place = dir.0.display().to_string();
@@ -177,7 +178,7 @@ fn owned(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| (*word).to_owned()).collect()
 }
 
-/// The words of a command, as a shell takes them.
+/// Splits a command into arguments, honouring double quotes.
 fn words(command: &str) -> Vec<String> {
     let parts = command.split('"').enumerate();
     let words =
@@ -186,7 +187,7 @@ fn words(command: &str) -> Vec<String> {
 }
 
 impl Host {
-    /// Starts the server as the page says, which waits for its agent's decision, and what runs beside it.
+    /// Starts the server and its companion processes as documented. The server waits for its agent's decision.
     pub(super) fn exec(&mut self) {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.agent.dir.0.join("server.log"));
         let log = log.unwrap();
@@ -220,27 +221,27 @@ impl Host {
         self.exec = alone;
     }
 
-    /// Gives the server a variable in its environment.
+    /// Sets an environment variable for the server.
     pub(super) fn set(&mut self, name: &str, value: &str) {
         self.exec.splice(0..0, owned(&["--env", &format!("{name}={value}")]));
     }
 
-    /// A command of a shell that runs beside the server from its next start on.
+    /// Adds a shell command to run alongside the server from its next start.
     pub(super) fn run_beside(&mut self, command: &str) {
         self.beside.push(command.to_owned());
     }
 
-    /// All that the server here has written to its log.
+    /// Returns the server's whole log.
     pub(super) fn server_log(&self) -> String {
         fs::read_to_string(self.agent.dir.0.join("server.log")).unwrap_or_default()
     }
 
-    /// The data directory, as the page's places have it.
+    /// Returns the server's data directory.
     pub(super) fn data(&self) -> PathBuf {
         self.agent.dir.0.join("data")
     }
 
-    /// Kills all that runs on this host.
+    /// Kills every process on this host.
     pub(super) fn kill(&mut self) {
         self.kill_server();
         self.kill_groups();
@@ -261,14 +262,14 @@ impl Host {
         }
     }
 
-    /// Ends the server in good order.
+    /// Stops the server gracefully.
     pub(super) fn stop_server(&mut self) {
         if let Some(server) = self.server.take() {
             server.end(Signal::TERM);
         }
     }
 
-    /// Destroys the server's data, and starts it again as its host would.
+    /// Deletes the server's data, and restarts it as a service manager would.
     #[track_caller]
     pub(super) fn lose_disk(&mut self) {
         self.kill_server();
@@ -277,7 +278,7 @@ impl Host {
         self.wait_for_reason("server_state_lost");
     }
 
-    /// Destroys the server's data, though what runs beside it may still write there.
+    /// Deletes the server's data, retrying because companion processes may still write there.
     #[track_caller]
     pub(super) fn empty(&self) {
         within(PATIENCE, || {
@@ -286,7 +287,7 @@ impl Host {
         });
     }
 
-    /// Carries out a command at the agent here until it is done: the one beside the leader may not have heard of a loss yet.
+    /// Retries a command on this agent until it succeeds, since the leader's agent may not have learned of a loss yet.
     #[track_caller]
     pub(super) fn command(&self, words: &[&str]) {
         let at = self.agent.at();
@@ -296,7 +297,7 @@ impl Host {
         });
     }
 
-    /// Waits until exactly these vote and run, by the word of the server here.
+    /// Waits until the local server reports exactly these members, all running as voters.
     #[track_caller]
     pub(super) fn wait_for_voters(&self, wanted: &[&str]) {
         within(PATIENCE, || {
@@ -311,7 +312,7 @@ impl Host {
         });
     }
 
-    /// Waits until the server here is held back by this reason; returns its sentence.
+    /// Waits until the local server is held back for this reason; returns its message.
     #[track_caller]
     pub(super) fn wait_for_reason(&self, code: &str) -> String {
         let (said, _) = within(PATIENCE, || {
@@ -336,14 +337,14 @@ impl Drop for Host {
     }
 }
 
-/// A client that writes one number after the other all the time, and keeps what was acknowledged.
+/// A client that continuously writes consecutive numbers, and records the acknowledged ones.
 pub(super) struct Writer<T> {
     stop: Arc<AtomicBool>,
     acknowledged: JoinHandle<Vec<T>>,
 }
 
 impl<T: Send + 'static> Writer<T> {
-    /// Writes by `write`, which returns what the server has acknowledged.
+    /// Starts writing with `write`, which returns what the server has acknowledged.
     pub(super) fn start(mut write: impl FnMut(u32) -> Option<T> + Send + 'static) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let ends = stop.clone();
@@ -365,7 +366,7 @@ impl<T: Send + 'static> Writer<T> {
         Self { stop, acknowledged }
     }
 
-    /// Ends it; returns all that was acknowledged, more than ten.
+    /// Stops the client and returns the acknowledged writes, asserting that there are more than ten.
     #[track_caller]
     pub(super) fn end(self) -> Vec<T> {
         self.stop.store(true, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! `docs/tutorial.md`, typed as it stands: its commands run one after the other in one shell, and show what the page shows.
+//! Runs the commands of `docs/tutorial.md` verbatim in one shell, and checks their output against the page.
 
 use std::{
     fs,
@@ -9,10 +9,10 @@ use std::{
 use super::{need, need_root};
 use crate::running::Dir;
 
-/// Longest time for the whole page.
+/// Timeout in seconds for the whole tutorial.
 const LIMIT: &str = "120";
 
-/// A block of commands and what the page shows of their output: lines, in which `…` stands for anything.
+/// A block of commands and their expected output lines, in which `…` matches anything.
 #[derive(Debug, Default)]
 struct Step {
     commands: String,
@@ -40,7 +40,7 @@ fn steps(page: &str) -> Vec<Step> {
     steps
 }
 
-/// Tests whether a line, whose columns are of any width, is one that the page shows.
+/// Returns true if an output line matches an expected line, ignoring column widths.
 fn is_shown(shown: &str, line: &str) -> bool {
     let line = line.split_whitespace().collect::<Vec<_>>().join(" ");
     let mut rest = line.as_str();
@@ -70,7 +70,7 @@ fn the_tutorial_goes_as_it_says() {
     fs::create_dir(&place).unwrap();
     let programs = Path::new(env!("CARGO_BIN_EXE_chronik-agent")).parent().unwrap().display();
     let path = format!("{programs}:{}", std::env::var_os("PATH").unwrap().into_string().unwrap());
-    // A network and processes of its own: the page's ports are free there, and nothing outlives it.
+    // Private network and PID namespaces keep the tutorial's ports free, and stop any process from outliving the test.
     let mut shell = Command::new("unshare");
     shell.args([
         "--net",

@@ -1,5 +1,5 @@
-//! A wall clock that is set back a day and forward a year under a running agent: the agent counts by the monotonic clock,
-//! so that no member is called failed, no vote is lost, and its answers keep the times that were right when it started.
+//! Tests wall clock jumps of a day back and a year forward under a running agent. The agent uses the monotonic clock,
+//! so no member is declared failed, no vote is lost, and timestamps in responses stay consistent with its start time.
 
 use std::{fs, process::Command, time::Duration};
 
@@ -14,7 +14,8 @@ use crate::{
 const ALL: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
 const WATCHED: Duration = Duration::from_secs(3);
 
-/// The library that shifts the wall clock of one process, by what stands in a file, and leaves the monotonic one alone.
+/// Returns the path of libfaketime, which shifts one process's wall clock by an offset read from a file and leaves the
+/// monotonic clock alone.
 fn libfaketime() -> String {
     let places = fs::read_dir("/usr/lib").unwrap().map(|entry| entry.unwrap().path());
     let mut found =
@@ -111,7 +112,7 @@ fn a_clock_that_jumps_by_a_day_or_a_year_changes_nothing() {
         b.restart();
         within(Duration::from_secs(10), || all_say([&a, &b, &c], &ALL));
         assert_eq!(started(&c), 0, "the start does not move");
-        // A restarted agent believes the clock, and its epoch grows nevertheless.
+        // A restarted agent trusts the wall clock, but its epoch still increases.
         let earlier = epoch(&c);
         c.kill();
         c.restart();

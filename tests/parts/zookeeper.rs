@@ -1,4 +1,5 @@
-//! Real ZooKeepers, started by the commands of docs/servers/zookeeper.md: founded, grown and repaired by their agents.
+//! Tests that agents bootstrap, grow and repair real ZooKeeper ensembles, started with the commands in
+//! docs/servers/zookeeper.md.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -32,10 +33,10 @@ fn site(more: &[&str]) -> Site {
     Site::of(include_str!("../../docs/servers/zookeeper.md"), places, more)
 }
 
-/// A client of one server: the few requests that a test has, in ZooKeeper's own protocol.
+/// A minimal client that speaks ZooKeeper's wire protocol to one server.
 struct Client(TcpStream);
 
-/// A text or bytes, with their length before them.
+/// Prefixes bytes with their length.
 fn counted(bytes: &[u8]) -> Vec<u8> {
     [&u32::try_from(bytes.len()).unwrap().to_be_bytes(), bytes].concat()
 }
@@ -60,7 +61,7 @@ impl Client {
         Ok(answer)
     }
 
-    /// The answer to a request about a path, without number, transaction and code.
+    /// Sends a request about a path; returns the response without its header (xid, zxid and error code).
     fn ask(&mut self, operation: u32, path: &str, more: &[u8]) -> io::Result<Vec<u8>> {
         let head = [1_u32.to_be_bytes(), operation.to_be_bytes()].concat();
         let answer = self.exchange(&[&head[..], &counted(path.as_bytes()), more].concat())?;
@@ -71,13 +72,13 @@ impl Client {
     }
 
     fn create(&mut self, path: &str) -> io::Result<()> {
-        // No data; one rule by which anyone may do everything; it lasts.
+        // No data, one ACL that grants everything to anyone, and a persistent node.
         let anyone = [&31_u32.to_be_bytes()[..], &counted(b"world"), &counted(b"anyone")].concat();
         self.ask(1, path, &[&counted(b"")[..], &1_u32.to_be_bytes(), &anyone, &[0; 4]].concat())?;
         Ok(())
     }
 
-    /// The names below the root, as new as the leader has them.
+    /// Syncs with the leader, and returns the names of the root's children.
     fn names(&mut self) -> io::Result<Vec<String>> {
         self.ask(9, "/", &[])?;
         let answer = self.ask(8, "/", &[0])?;
@@ -92,7 +93,7 @@ impl Client {
     }
 }
 
-/// Writes numbers at these hosts by turns.
+/// Starts writing numbers, moving to the next of these hosts after each failure.
 fn write_at(hosts: &[Host]) -> Writer<String> {
     let addrs: Vec<String> = hosts.iter().map(|host| host.addr.clone()).collect();
     let mut addrs = addrs.into_iter().cycle();
@@ -106,7 +107,7 @@ fn write_at(hosts: &[Host]) -> Writer<String> {
     })
 }
 
-/// Checks that all that was acknowledged is there still, by the word of the server at `host`; returns how much that was.
+/// Stops a client, and checks that every acknowledged write still exists at `host`; returns their number.
 #[track_caller]
 fn check(writer: Writer<String>, host: &Host) -> usize {
     let acknowledged = writer.end();
@@ -139,7 +140,7 @@ fn a_fourth_zookeeper_is_admitted_and_a_lost_disk_is_filled_again() {
     hosts[0].wait_for_voters(&["a", "b", "c", "d"]);
     assert_eq!(number(&hosts[3]), Some(5), "nobody is given the number of another again");
 
-    // All are down, and come back with the members of before.
+    // All servers stop, and restart with the same members.
     hosts.iter_mut().for_each(Host::kill_server);
     hosts.iter_mut().for_each(Host::exec);
     hosts.iter().for_each(|host| host.wait_for_voters(&["a", "b", "c", "d"]));
@@ -183,7 +184,7 @@ fn a_zookeeper_whose_first_start_failed_votes_once_the_reason_is_gone() {
     site(&[]).found_with_all_taken(2181);
 }
 
-/// They keep all addresses in files of their own.
+/// ZooKeeper servers store all member addresses in their own files.
 #[test]
 fn zookeepers_come_back_at_other_addresses_one_or_all_at_once() {
     let mut site = site(&[]);
