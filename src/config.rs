@@ -304,7 +304,7 @@ mod tests {
         );
         assert_eq!(endpoints(&[]), "");
         let error = resolve([("server", "ectd")]).unwrap_err();
-        assert_eq!(error, "--server \"ectd\" is no kind of server: did you mean `etcd`?");
+        assert_eq!(error, "--server \"ectd\" is not a known kind of server: did you mean `etcd`?");
         let error = resolve([("server", "etcd"), ("role", "observer")]).unwrap_err();
         assert!(error.starts_with("--server etcd=http://127.0.0.1:2379 sets a local server"), "{error}");
         let error = resolve([("server", "etcd=https://127.0.0.1:1")]).unwrap_err();

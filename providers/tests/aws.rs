@@ -76,7 +76,7 @@ fn addresses_of_every_kind(fleet: &Fleet, server: &dyn Fn(&Value) -> bool) {
     let private = fleet.ask("tag.chronik=v6 addr_type=private_v6");
     assert_eq!(
         one_line(&private, 2),
-        "warning: 3 of 3 instances have no private_v6 address; 3 of them have an IPv6 address: addr_type=public_v6 takes those"
+        "warning: 3 of 3 instances have no private_v6 address; 3 of them have an IPv6 address: addr_type=public_v6 selects those"
     );
     let nobody = fleet.ask("tag.chronik=nobody");
     assert_eq!((nobody.code, nobody.addrs.len(), nobody.complaints.len()), (2, 0, 0));
@@ -134,7 +134,7 @@ fn tasks_of_ecs_are_found_by_family_cluster_and_tag() {
         &[],
     );
     assert!(
-        one_line(&unknown, 4).starts_with("error: aws: ECS refuses the request (ClusterNotFoundException")
+        one_line(&unknown, 4).starts_with("error: aws: ECS refused the request (ClusterNotFoundException")
     );
 }
 
@@ -177,7 +177,7 @@ fn an_instance_without_a_role() {
 #[test]
 fn no_region_anywhere() {
     let output = discover("provider=aws tag.a=b", 1, &[("AWS_EC2_METADATA_DISABLED", "true")]);
-    let reason = "AWS_EC2_METADATA_DISABLED forbids to ask instance metadata)";
+    let reason = "AWS_EC2_METADATA_DISABLED disables instance metadata)";
     assert_eq!(one_line(&output, 4), format!("{NO_REGION}{reason}"));
 }
 
@@ -211,7 +211,7 @@ fn credentials_that_cannot_be_had() {
         &[("AWS_PROFILE", "nope"), ("AWS_CONFIG_FILE", &good)],
         &format!("{nothing}{undefined}"),
     );
-    let named = "the profile `nope` gives no credentials: check the AWS configuration files (";
+    let named = "the profile `nope` provides no credentials: check the AWS configuration files (";
     assert_fails("profile=nope", &[("AWS_CONFIG_FILE", &good)], &format!("{named}{undefined}"));
     let unreadable =
         format!("the AWS configuration files cannot be parsed: error parsing {broken} on line 1");
@@ -220,7 +220,7 @@ fn credentials_that_cannot_be_had() {
     assert_fails("", &web, "AWS_WEB_IDENTITY_TOKEN_FILE=/no/such cannot be read: No such file");
     let port = crate::daemon::free_port();
     let ecs = format!("http://127.0.0.1:{port}/x");
-    let service = format!("the container's credential service at {ecs} gives no credentials (");
+    let service = format!("the container's credential service at {ecs} returned no credentials (");
     assert_fails("", &[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &ecs)], &service);
 }
 

@@ -83,18 +83,18 @@ async fn answers_that_are_no_list() {
             refusal(500, "InternalError"),
             3,
             Unavailable,
-            "EC2 has a fault (InternalError: Said so., HTTP 500)",
+            "EC2 reported a server error (InternalError: Said so., HTTP 500)",
         ),
         (
             refusal(400, "InvalidNextToken"),
             1,
             Rejected,
-            "EC2 refuses the request (InvalidNextToken: Said so., HTTP 400)",
+            "EC2 refused the request (InvalidNextToken: Said so., HTTP 400)",
         ),
         (Reply::Answer(200, "", html()), 1, Unavailable, not_ec2),
         (Reply::Answer(502, "", html()), 3, Unavailable, not_ec2),
         (Reply::Close, 3, Unavailable, "the request to EC2 failed ("),
-        (Reply::Truncated, 3, Unavailable, "the answer of EC2 broke off ("),
+        (Reply::Truncated, 3, Unavailable, "the response from EC2 was interrupted ("),
     ] {
         let ec2 = HttpDouble::start(move |_, asked| if asked < tries { reply.clone() } else { one() });
         let provider = provider(&ec2.url());
@@ -159,7 +159,7 @@ async fn a_page_that_fails_half_way_is_no_list() {
     });
     let asked = provider(&ec2.url());
     let error = fail(asked.as_ref()).await;
-    assert_eq!(error.message, "EC2 refuses the request (InvalidNextToken: Said so., HTTP 400)");
+    assert_eq!(error.message, "EC2 refused the request (InvalidNextToken: Said so., HTTP 400)");
     succeed(asked.as_ref()).await;
 }
 
@@ -187,7 +187,7 @@ async fn pages_without_end() {
     let endless = HttpDouble::start(|_, asked| if asked < 200 { page(&format!("t{asked}")) } else { one() });
     let asked = provider(&endless.url());
     let error = fail(asked.as_ref()).await;
-    assert_eq!(error.message, "EC2 gives page after page: stopped after 200, is the endpoint EC2?");
+    assert_eq!(error.message, "EC2 returned too many pages: stopped after 200; is the endpoint EC2?");
     assert_eq!(endless.requests(), 200);
     succeed(asked.as_ref()).await;
     let same = HttpDouble::start(move |_, _| page("t"));

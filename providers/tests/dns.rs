@@ -53,7 +53,7 @@ async fn services() {
         20,
         &[
             "missing.svc.test. does not exist (NXDOMAIN)",
-            &format!("no name server answers for n.servfail.test.: {} says SERVFAIL", knot.addr()),
+            &format!("no name server answers for n.servfail.test.: {} returned SERVFAIL", knot.addr()),
             "txt.svc.test. has neither an A nor an AAAA record",
         ],
     );
@@ -67,11 +67,11 @@ async fn services() {
     assert_eq!(ask("_x._udp.svc.test").await, failure("_x._udp.svc.test. does not exist (NXDOMAIN)"));
     assert_eq!(
         ask("_x._udp.servfail.test").await,
-        failure(&format!("no name server answers for _x._udp.servfail.test.: {} says SERVFAIL", knot.addr()))
+        failure(&format!("no name server answers for _x._udp.servfail.test.: {} returned SERVFAIL", knot.addr()))
     );
     assert_eq!(
         ask("_x._udp.foreign.test").await,
-        failure(&format!("no name server answers for _x._udp.foreign.test.: {} says REFUSED", knot.addr()))
+        failure(&format!("no name server answers for _x._udp.foreign.test.: {} returned REFUSED", knot.addr()))
     );
     assert!(ask("_loop._udp.svc.test").await.is_err());
 }
@@ -143,7 +143,7 @@ async fn name_servers_that_misbehave() {
     let said = |name: &str, said: &str| {
         format!("no name server answers for {name}.bad.test.: 127.0.0.1:{} {said}", server.port)
     };
-    let silent = |name: &str| failure(&said(name, "is silent"));
+    let silent = |name: &str| failure(&said(name, "did not respond"));
     let one = Ok(seeds(&["10.9.0.1:7946"], 7, &[]));
     let (drop, id, garbage, second, refused, cut, aonly, mixed, mute) = tokio::join!(
         ask("drop"),
@@ -160,14 +160,14 @@ async fn name_servers_that_misbehave() {
     assert_eq!(id, silent("id"));
     assert_eq!(garbage, silent("garbage"));
     assert_eq!(second, one, "the first packet is lost");
-    assert_eq!(refused, failure(&said("refused", "says REFUSED")));
+    assert_eq!(refused, failure(&said("refused", "returned REFUSED")));
     assert_eq!(cut, one, "truncated, so asked again by TCP");
-    let half = seeds(&["10.9.0.1:7946"], 7, &[&said("aonly", "is silent")]);
+    let half = seeds(&["10.9.0.1:7946"], 7, &[&said("aonly", "did not respond")]);
     assert_eq!(aonly, Ok(half.clone()), "A is answered, AAAA is not");
     let mut warnings = half.warnings.clone();
-    warnings.push(said("drop", "is silent"));
+    warnings.push(said("drop", "did not respond"));
     assert_eq!(mixed, Ok(Seeds { warnings, ..half }), "some targets are answered");
-    let lost = format!("no target of _mute._udp.bad.test. has an address: {}", said("drop", "is silent"));
+    let lost = format!("no target of _mute._udp.bad.test. has an address: {}", said("drop", "did not respond"));
     assert_eq!(mute, failure(&lost));
 }
 
@@ -180,16 +180,16 @@ async fn a_name_server_that_is_mended_is_believed_again() {
         format!("no name server answers for {name}.bad.test.: 127.0.0.1:{} {said}", server.port)
     };
     let faults = [
-        ("drop", said("drop", "is silent")),
-        ("id", said("id", "is silent")),
-        ("garbage", said("garbage", "is silent")),
-        ("servfail", said("servfail", "says SERVFAIL")),
-        ("refused", said("refused", "says REFUSED")),
+        ("drop", said("drop", "did not respond")),
+        ("id", said("id", "did not respond")),
+        ("garbage", said("garbage", "did not respond")),
+        ("servfail", said("servfail", "returned SERVFAIL")),
+        ("refused", said("refused", "returned REFUSED")),
         ("nxdomain", "nxdomain.bad.test. does not exist (NXDOMAIN)".to_owned()),
         ("nodata", "nodata.bad.test. has neither an A nor an AAAA record".to_owned()),
         (
             "_mute._udp",
-            format!("no target of _mute._udp.bad.test. has an address: {}", said("drop", "is silent")),
+            format!("no target of _mute._udp.bad.test. has an address: {}", said("drop", "did not respond")),
         ),
     ];
     let asked = faults.map(async |(name, sentence)| {
@@ -209,7 +209,7 @@ async fn a_name_server_that_is_mended_is_believed_again() {
 async fn nobody_listens_at_the_name_server() {
     let port = crate::daemon::free_port();
     let sentence = format!(
-        "no name server answers for a.bad.test.: 127.0.0.1:{port} is no name server: the port is closed"
+        "no name server answers for a.bad.test.: 127.0.0.1:{port} is not a name server: the port is closed"
     );
     assert_eq!(
         ask(&format!("provider=dns resolver=127.0.0.1:{port} name=a.bad.test")).await,
@@ -224,11 +224,11 @@ async fn what_cannot_be_a_seed_is_left_out() {
     let foreign = ask(&server.spec("foreign")).await;
     assert_eq!(foreign, Ok(seeds(&["10.9.0.1:7946"], 7, &[])), "an A record of another name");
     let blocked = ask(&server.spec("blocked")).await;
-    let sentence = "none of the 1 addresses listed can be a seed: 0.0.0.0 is no host's address (filters give it for names \
-        that they block): left out";
+    let sentence = "none of the 1 addresses listed can be a seed: 0.0.0.0 is not a host address (DNS filters return it \
+        for blocked names): ignored";
     assert_eq!(blocked, failure(sentence));
     let zero = ask(&server.spec("_zeroport._udp")).await;
-    let warning = "10.9.0.1:0 has port 0, at which nobody listens: left out";
+    let warning = "10.9.0.1:0 has the invalid port 0: ignored";
     assert_eq!(zero, Ok(seeds(&["10.9.0.1:7946"], 7, &[warning])));
 }
 
@@ -248,6 +248,6 @@ async fn half_an_answer_is_taken_and_the_other_half_is_a_warning() {
     let server = FaultNameServer::start();
     let answer = ask(&server.spec("halffail")).await;
     let warning =
-        format!("no name server answers for halffail.bad.test.: 127.0.0.1:{} says SERVFAIL", server.port);
+        format!("no name server answers for halffail.bad.test.: 127.0.0.1:{} returned SERVFAIL", server.port);
     assert_eq!(answer, Ok(seeds(&["10.9.0.1:7946"], 7, &[&warning])));
 }

@@ -29,7 +29,7 @@ fn a_program_that_fails_is_told_with_its_last_line() {
             "the command failed (exit status: 3): token <redacted> expired",
         ),
         // The last of a pipe decides: a program that fails before it leaves nothing, and that is no empty list.
-        ("false | cat", "what the command prints lists no address"),
+        ("false | cat", "the command's output lists no address"),
         ("yes", "the command printed more than 4 MiB and was killed"),
     ] {
         let output = ask(command, "");
@@ -41,7 +41,7 @@ fn a_program_that_fails_is_told_with_its_last_line() {
 fn a_program_that_hangs_is_killed() {
     let output = ask("sleep 85 & echo 10.0.0.1; sleep 85", "");
     let line =
-        "error: exec: the command was not done within 10s, or what it has started was not, and was killed";
+        "error: exec: the command or one of its child processes did not finish within 10s and was killed";
     assert_eq!((output.code, output.complaints), (4, vec![line.to_owned()]));
     assert!(output.took < Duration::from_secs(20));
 }

@@ -29,7 +29,7 @@ fn address_lists() {
     assert_refused("a:0", "provider=static: addrs: `a:0` has a bad port: a port is a number from 1 to 65535");
     assert_refused(
         "10.0.0.256",
-        "provider=static: addrs: `10.0.0.256` is no IPv4 address: write four numbers from 0 to 255 with dots between them",
+        "provider=static: addrs: `10.0.0.256` is not a valid IPv4 address: write four numbers from 0 to 255 with dots between them",
     );
     assert_refused(
         "provider=static",
@@ -41,7 +41,7 @@ fn address_lists() {
     );
     assert_refused(
         "10.0.0.1,224.0.0.1",
-        "provider=static: addrs: `224.0.0.1` is the address of a group: give the address of one host",
+        "provider=static: addrs: `224.0.0.1` is a multicast address: give the address of one host",
     );
     let many = vec!["a"; 257].join(",");
     assert_refused(&many, "provider=static: addrs lists 257 addresses: 256 at most, and a few are enough");
@@ -51,7 +51,7 @@ fn address_lists() {
 fn grammar_and_names() {
     assert_refused(
         "provider=static addrs=a foo",
-        "column 25: a word without `=`: write KEY=VALUE, and quote a value that has blanks in it: KEY=\"a b\"",
+        "column 25: a word without `=`: write KEY=VALUE, and quote a value that contains spaces: KEY=\"a b\"",
     );
     assert_refused(
         "name=a",
@@ -121,7 +121,7 @@ fn dns() {
     );
     assert_refused(
         "provider=dns name=a..b",
-        "provider=dns: name: `a..b` is no host name: labels of 1 to 63 letters, digits, `-` and `_` with dots between \
+        "provider=dns: name: `a..b` is not a valid host name: use labels of 1 to 63 letters, digits, `-` and `_` with dots between \
          them, 253 characters at most (international names in their xn-- form)",
     );
     assert_refused(
@@ -210,7 +210,7 @@ mod aws {
             ("ecs_cluster=x", "ecs_cluster belongs to service=ecs: leave it out, or change service"),
             (
                 "service=ecs ecs_family=a addr_type=public_v4",
-                "tasks are known by their private_v4 address: leave addr_type out",
+                "ECS tasks always use their private_v4 address: leave addr_type out",
             ),
         ] {
             assert_refused_with(keys, &format!("provider=aws: {problem}"));
@@ -239,7 +239,7 @@ mod aws {
         assert!(!debug.to_lowercase().contains("hunter"), "{debug}");
         assert_refused_with(
             "access_key_id=<redacted> secret_access_key=x",
-            "access_key_id: this is what a printed spec shows in place of a secret: give the secret, env:NAME or file:PATH",
+            "access_key_id: this is the placeholder for a redacted secret: give the secret, env:NAME or file:PATH",
         );
         assert_refused_with(
             "secret_access_key=hunter2=",
@@ -287,19 +287,19 @@ mod aws {
     fn credentials() {
         assert_refused_with(
             "access_key_id=a",
-            "provider=aws: access_key_id needs its other half: add secret_access_key",
+            "provider=aws: access_key_id cannot be used alone: add secret_access_key",
         );
         assert_refused_with(
             "secret_access_key=a",
-            "provider=aws: secret_access_key needs its other half: add access_key_id",
+            "provider=aws: secret_access_key cannot be used alone: add access_key_id",
         );
         assert_refused_with(
             "session_token=a",
-            "provider=aws: session_token needs its keys: add access_key_id and secret_access_key",
+            "provider=aws: session_token needs access keys: add access_key_id and secret_access_key",
         );
         assert_refused_with(
             "profile=p session_token=a",
-            "provider=aws: profile and access keys exclude each other: keep profile, or access_key_id and secret_access_key",
+            "provider=aws: profile and access keys are mutually exclusive: keep profile, or access_key_id and secret_access_key",
         );
     }
 
@@ -307,26 +307,26 @@ mod aws {
     fn values() {
         assert_refused_with(
             "addr_type=private",
-            "provider=aws: addr_type: `private` is no kind of address: the kinds are private_v4, public_v4, private_v6, \
+            "provider=aws: addr_type: `private` is not an address type: the types are private_v4, public_v4, private_v6, \
              public_v6",
         );
         assert_refused_with(
             "states=up",
-            "provider=aws: states: `up` is no state of an instance: the states are pending, running, shutting-down, \
+            "provider=aws: states: `up` is not an instance state: the states are pending, running, shutting-down, \
              stopped, stopping, terminated",
         );
-        assert_refused_with("region=US", "provider=aws: region: `US` is no region: write one like us-east-1");
+        assert_refused_with("region=US", "provider=aws: region: `US` is not a valid region: write one like us-east-1");
         for size in ["4", "1001", "x"] {
             assert_refused_with(
                 &format!("page_size={size}"),
-                &format!("provider=aws: page_size: `{size}` is no page size of EC2: a number from 5 to 1000"),
+                &format!("provider=aws: page_size: `{size}` is not a valid EC2 page size: use a number from 5 to 1000"),
             );
         }
         for url in ["localhost:1", "ftp://a", "http://", "http://a b", "http://u:p@h", "http://h?q"] {
             assert_refused_with(
                 &format!("endpoint={url:?}"),
                 &format!(
-                    "provider=aws: endpoint: `{url}` is no endpoint: write https://HOST[:PORT][/PATH] or http://…"
+                    "provider=aws: endpoint: `{url}` is not a valid endpoint: write https://HOST[:PORT][/PATH] or http://…"
                 ),
             );
         }

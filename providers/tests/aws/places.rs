@@ -127,25 +127,25 @@ fn the_error_names_the_place() {
     let world = World::new("named");
     let [id, secret] = KEYS;
     let region = "region=us-east-1";
-    let other = |half| format!("{half} is set without its other half");
+    let other = |half| format!("{half} is set, but the credentials are incomplete");
     assert_says(&world, region, &[id], &[&other("AWS_ACCESS_KEY_ID"), "set AWS_SECRET_ACCESS_KEY too"]);
     assert_says(&world, region, &[secret], &[&other("AWS_SECRET_ACCESS_KEY"), "set AWS_ACCESS_KEY_ID too"]);
     let session = [("AWS_SESSION_TOKEN", "t")];
     assert_says(&world, region, &session, &[&other("AWS_SESSION_TOKEN"), "AWS_ACCESS_KEY_ID and"]);
     for bad in ["garbage value", "us-east-1 ", "us-east-1\n", "http://x/y", "us_east_1"] {
-        let sentence = format!("AWS_REGION is {bad:?}, which is no region: write one like us-east-1");
+        let sentence = format!("AWS_REGION is {bad:?}, which is not a valid region: write one like us-east-1");
         assert_says(&world, "", &[id, secret, ("AWS_REGION", bad)], &[&sentence]);
     }
     let token = ("AWS_WEB_IDENTITY_TOKEN_FILE", "$HOME/token");
     let arn = ("AWS_ROLE_ARN", "arn:aws:iam::1:role/r");
-    assert_says(&world, region, &[token], &["needs its other half: set AWS_ROLE_ARN"]);
+    assert_says(&world, region, &[token], &["also needs a role: set AWS_ROLE_ARN"]);
     let closed = format!("http://127.0.0.1:{}", free_port());
     let gone = [token, arn, ("AWS_ENDPOINT_URL_STS", closed.as_str())];
     assert_says(
         &world,
         region,
         &gone,
-        &[&format!("aws: STS at {closed}, asked with the token of"), "Connection refused"],
+        &[&format!("aws: STS at {closed}, called with the token from"), "Connection refused"],
     );
     let refusing = HttpDouble::start(|_, _| {
         let text = "<ErrorResponse><Error><Code>AccessDenied</Code><Message>Not authorized to perform \
@@ -158,12 +158,12 @@ fn the_error_names_the_place() {
         &world,
         region,
         &refused,
-        &["refuses", "Not authorized to perform sts:AssumeRoleWithWebIdentity"],
+        &["refused the request", "Not authorized to perform sts:AssumeRoleWithWebIdentity"],
     );
     let silent = HttpDouble::start(|_, _| Reply::Silence).url();
     let silence = [token, arn, ("AWS_ENDPOINT_URL_STS", silent.as_str())];
     let sentence = format!(
-        "STS at {silent}, asked with the token of AWS_WEB_IDENTITY_TOKEN_FILE, gave no credentials within 8s"
+        "STS at {silent}, called with the token from AWS_WEB_IDENTITY_TOKEN_FILE, returned no credentials within 8s"
     );
     assert_says(&world, region, &silence, &[&sentence]);
     let container = [
@@ -171,7 +171,7 @@ fn the_error_names_the_place() {
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "bad"),
     ];
     let place =
-        format!("the container's credential service at {}/v1 gives no credentials", world.container.url());
+        format!("the container's credential service at {}/v1 returned no credentials", world.container.url());
     assert_says(&world, region, &container, &[&place]);
     let missing = [
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1"),
@@ -208,7 +208,7 @@ fn the_error_names_the_file_and_the_command() {
     let line = one_line(&output, 4);
     assert!(line.contains("the credential_process of the profile `p` failed (exit status: 3)"), "{line}");
     assert!(!line.contains(secret), "{line}");
-    assert_says(&world, "profile=s", &[], &["the profile `s` logs a person in (SSO), which no agent can"]);
+    assert_says(&world, "profile=s", &[], &["the profile `s` needs an interactive login (SSO), which is not supported"]);
 }
 
 /// Number of processes with this command line.
@@ -330,7 +330,7 @@ async fn sts_behind_a_black_hole() {
     let world = furnished("dark");
     let hole = BlackHole::open().await;
     let row = [("AWS_PROFILE", "role"), ("AWS_ENDPOINT_URL_STS", hole.url.as_str())];
-    let place = format!("aws: STS at {}, asked for the role of the profile `role`,", hole.url);
+    let place = format!("aws: STS at {}, called to assume the role of the profile `role`,", hole.url);
     assert_says(&world, "", &row, &[&place]);
 }
 

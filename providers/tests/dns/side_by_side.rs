@@ -75,7 +75,7 @@ fn a_search_list_is_tried_on_request() {
         let service = island.provider("provider=dns name=_c._udp search=yes");
         assert_eq!(service, ["10.0.0.1:7001", "10.0.0.2:7002"], "{search}");
         let [error] = &island.provider("provider=dns name=m")[..] else { panic!("more than a line") };
-        assert!(error.contains("says REFUSED"), "{error}");
+        assert!(error.contains("returned REFUSED"), "{error}");
     }
 }
 
@@ -84,13 +84,13 @@ fn a_search_list_is_tried_on_request() {
 fn the_error_says_whose_fault_it_is() {
     let island = Island::start();
     island.resolv_conf(&resolv_conf("bogus foreign closed"));
-    let sentence = "error: dns: no name server answers for m.svc.test.: 127.0.0.12 says SERVFAIL, \
-        127.0.0.18 says REFUSED, 127.0.0.99 is no name server: the port is closed";
+    let sentence = "error: dns: no name server answers for m.svc.test.: 127.0.0.12 returned SERVFAIL, \
+        127.0.0.18 returned REFUSED, 127.0.0.99 is not a name server: the port is closed";
     assert_eq!(island.provider("provider=dns name=m.svc.test"), [sentence]);
     // Without a line that names one, the server is the host itself, as for the C library.
     island.resolv_conf("");
     let sentence =
-        "error: dns: no name server answers for m.svc.test.: 127.0.0.1 is no name server: the port is closed";
+        "error: dns: no name server answers for m.svc.test.: 127.0.0.1 is not a name server: the port is closed";
     assert_eq!(island.provider("provider=dns name=m.svc.test"), [sentence]);
 }
 
