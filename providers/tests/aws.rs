@@ -18,25 +18,25 @@ use crate::{
     moto::Moto,
 };
 
-/// The keys of a spec for an account that moto and the doubles accept.
+/// Spec keys (region and credentials) that moto and the test doubles accept.
 pub(crate) const KEYS: &str = "region=us-east-1 access_key_id=any secret_access_key=any";
-/// The error of a poll without a region.
+/// The start of the error that a poll returns when no region is configured.
 const NO_REGION: &str =
     "error: aws: no region in the spec, AWS_REGION, a profile, ECS or instance metadata: add region=REGION (";
-/// A list of no instances, in the form of EC2.
+/// An EC2 `DescribeInstances` response with no instances.
 const EMPTY: &str = "<DescribeInstancesResponse><reservationSet/></DescribeInstancesResponse>";
-/// A list of one instance, in the form of EC2.
+/// An EC2 `DescribeInstances` response with one instance.
 pub(crate) const ONE: &str = "<DescribeInstancesResponse><reservationSet><item><instancesSet><item><privateIpAddress>10.0.0.1\
     </privateIpAddress></item></instancesSet></item></reservationSet></DescribeInstancesResponse>";
 
-/// Writes a file for this test alone and returns its path.
+/// Writes a temporary file private to this test and returns its path.
 fn scratch(name: &str, text: &str) -> String {
     let path = format!("{}/{name}-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
     std::fs::write(&path, text).unwrap();
     path
 }
 
-/// Asserts that a command ended with this code, one line of complaint and no address; returns that line.
+/// Asserts that a command exited with `code`, one line on stderr and no addresses, and returns that line.
 fn one_line(output: &Output, code: i32) -> &str {
     let [line] = output.complaints.as_slice() else { panic!("not one line: {output:?}") };
     assert_eq!((output.code, output.addrs.len()), (code, 0), "{output:?}");
@@ -48,7 +48,7 @@ fn a_fleet_of_270() {
     let fleet = Fleet::start();
     let tag = |i: &Value, key: &str, value: &str| i["tags"][key] == value;
     let server = |i: &Value| tag(i, "chronik", "server") && i["state"] == "running";
-    // The first page, which is all that go-discover reads: moto makes pages, so the next line proves that we read all.
+    // go-discover reads only the first page. moto paginates, so the next assertion proves that all pages are read.
     assert_eq!(fleet.single_call, 100);
     let all = Finding { addrs: 270, complaints: vec![] };
     assert_eq!(fleet.find("tag_key=chronik tag_value=server", "private_v4", &server), all);
@@ -110,7 +110,7 @@ fn signatures_and_permissions() {
     assert!(one_line(&nobody, 4).starts_with(denied), "{nobody:?}");
 }
 
-/// Of two ECS clusters and two families, those that are asked for.
+/// Checks that only tasks of the requested ECS cluster and family are found.
 #[test]
 fn tasks_of_ecs_are_found_by_family_cluster_and_tag() {
     let moto = Moto::start();
@@ -181,7 +181,7 @@ fn no_region_anywhere() {
     assert_eq!(one_line(&output, 4), format!("{NO_REGION}{reason}"));
 }
 
-/// Plays an instance that gets its region and its role while the agent runs.
+/// Simulates an instance whose region and IAM role become available after the agent has started.
 #[test]
 fn a_region_and_a_role_that_come_late_are_found() {
     let ec2 = HttpDouble::start(|_, _| Reply::Answer(200, "", ONE.to_owned()));
@@ -299,7 +299,7 @@ async fn instance_metadata_behind_a_black_hole() {
     assert!(line.starts_with(NO_REGION) && line.ends_with(hint), "{line}");
 }
 
-/// Plays the rotation of a file with a secret: the next poll after a refusal reads it anew.
+/// Simulates the rotation of a secret file: after a rejected request, the next poll rereads the file.
 #[tokio::test]
 async fn a_refused_secret_is_read_anew() {
     let ec2 = HttpDouble::start(|request, _| {

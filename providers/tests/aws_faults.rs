@@ -1,5 +1,5 @@
-//! An EC2 endpoint that fails in every known way: the sentence, the number of attempts, and the kind of the failure; and the
-//! next good answer is taken. `rows.rs` lists all faults.
+//! Tests every known failure of an EC2 endpoint: the error message, the number of attempts, the failure kind, and
+//! recovery on the next valid response. `rows.rs` lists all faults.
 
 use chronik_providers::{Discover, DiscoverError, FailureKind, Spec};
 
@@ -14,14 +14,14 @@ fn provider(url: &str) -> Box<dyn Discover> {
     Spec::parse(&spec).unwrap().connect(7946).unwrap()
 }
 
-/// Polls, and asserts that the poll fails in one line of at most 400 characters and an ellipsis.
+/// Polls, and asserts that the poll fails with a one-line error of at most 400 characters plus an ellipsis.
 async fn fail(provider: &dyn Discover) -> DiscoverError {
     let error = provider.discover().await.unwrap_err();
     assert!(!error.message.contains('\n') && error.message.chars().count() <= 401, "{error}");
     error
 }
 
-/// Polls, and asserts that the poll gives the address in [`ONE`].
+/// Polls, and asserts that the poll returns the address in [`ONE`].
 async fn succeed(provider: &dyn Discover) {
     assert_eq!(provider.discover().await.unwrap().addrs, ["10.0.0.1:7946".parse().unwrap()]);
 }
@@ -30,14 +30,14 @@ fn one() -> Reply {
     Reply::Answer(200, "", ONE.to_owned())
 }
 
-/// An error in the form of EC2.
+/// Returns an EC2 XML error response with the given error code.
 pub(crate) fn error_document(code: &str) -> String {
     format!(
         "<Response><Errors><Error><Code>{code}</Code><Message>Said so.</Message></Error></Errors></Response>"
     )
 }
 
-/// Plays answers that are no list, each followed by a list.
+/// Sends responses that are not instance lists, each followed by a valid list.
 #[tokio::test]
 async fn answers_that_are_no_list() {
     use FailureKind::{Rejected, Throttled, Unavailable};
@@ -117,7 +117,7 @@ async fn endpoints_that_cannot_be_reached() {
         refused.message.starts_with(sentence) && refused.message.contains("Connection refused"),
         "{refused}"
     );
-    // A label that is too long, so that the look-up fails before a name server is asked.
+    // The label is too long, so the lookup fails before any name server is queried.
     let unknown = fail(provider(&format!("http://{}.test", "a".repeat(64))).as_ref()).await;
     assert!(unknown.message.starts_with(sentence) && unknown.message.contains("lookup"), "{unknown}");
     let plain = HttpDouble::start(|_, _| Reply::Close);
@@ -149,7 +149,8 @@ async fn an_endpoint_that_says_nothing() {
     succeed(asked.as_ref()).await;
 }
 
-/// Half a list is no list: the asker would forget the members on the other pages.
+/// Checks that a partial list fails the poll, because the caller would otherwise forget the members on the missing
+/// pages.
 #[tokio::test]
 async fn a_page_that_fails_half_way_is_no_list() {
     let ec2 = HttpDouble::start(|_, asked| match asked {
@@ -163,12 +164,12 @@ async fn a_page_that_fails_half_way_is_no_list() {
     succeed(asked.as_ref()).await;
 }
 
-/// Plays a missing CA bundle, too, which ends in the same error.
+/// Also covers a missing CA bundle, which causes the same error.
 #[tokio::test]
 async fn an_endpoint_whose_certificate_nobody_vouches_for() {
     let ec2 = HttpDouble::start_tls(&Identity::new("nobody"), |_, _| one());
     let error = fail(provider(&ec2.url()).as_ref()).await;
-    // The bundle that it goes on to name is the machine's own.
+    // The rest of the message names the system's CA bundle, whose path varies.
     let sentence = "the certificate of EC2 is not trusted: is there a CA bundle at ";
     assert!(
         error.message.starts_with(sentence) && error.message.contains("invalid peer certificate: "),

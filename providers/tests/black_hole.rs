@@ -1,10 +1,10 @@
-//! An address that takes no connection and refuses none.
+//! Provides a TCP address at which connection attempts hang: they are neither accepted nor refused.
 
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-/// A listener with a full queue: the kernel drops the packets that ask for another connection.
+/// A listener whose accept queue is full, so the kernel drops further SYN packets.
 pub(crate) struct BlackHole {
     _listener: TcpListener,
     _queue: Vec<TcpStream>,

@@ -1,4 +1,5 @@
-//! The example `discover`, run as a command: the SDK takes its settings from the environment, which a command has to itself.
+//! Runs the `discover` example as a subprocess, so that each test controls the environment variables that the AWS SDK
+//! reads.
 
 use std::{
     path::PathBuf,
@@ -19,7 +20,7 @@ pub(crate) struct Output {
     pub(crate) took: Duration,
 }
 
-/// Polls `times` times, with these environment variables and no others.
+/// Runs `discover` for `times` polls, with only the given environment variables set.
 pub(crate) fn discover(spec: &str, times: u32, env: &[(&str, &str)]) -> Output {
     #[expect(clippy::disallowed_methods, reason = "a time-out is measured in real time")]
     let start = Instant::now();
@@ -40,7 +41,7 @@ pub(crate) fn discover(spec: &str, times: u32, env: &[(&str, &str)]) -> Output {
     }
 }
 
-/// The path of the example, which cargo puts beside the directory of this test.
+/// Returns the path of the `discover` example, which cargo builds next to the test binary's directory.
 pub(crate) fn example() -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let path = test.ancestors().nth(2).unwrap().join("examples/discover");

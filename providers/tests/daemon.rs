@@ -1,4 +1,4 @@
-//! A server that a test starts and that ends with it.
+//! Runs a server process for the duration of a test.
 
 use std::{
     io::{BufRead, BufReader},
@@ -9,14 +9,14 @@ use std::{
     time::Duration,
 };
 
-/// Time to start. moto, the slowest, takes 3 s on an idle machine.
+/// The startup timeout. moto, the slowest server, takes 3 s on an idle machine.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running server, which is killed when it is dropped.
 pub(crate) struct Daemon(Child);
 
 impl Daemon {
-    /// Starts a server and waits for a line with `ready` in it on standard error, which is returned too.
+    /// Starts a server and waits for a stderr line that contains `ready`. Returns the server and that line.
     pub(crate) fn start(command: &mut Command, ready: &'static str) -> (Self, String) {
         let program = command.get_program().to_string_lossy().into_owned();
         let mut child = command
@@ -31,7 +31,7 @@ impl Daemon {
             });
         let lines = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
         let (send, receive) = sync_channel(1);
-        // Reads on after that line, since a full pipe would stop the server.
+        // Keep reading after that line, because a full pipe would block the server.
         thread::spawn(move || {
             let mut log = Vec::new();
             let mut waiting = true;
@@ -54,7 +54,7 @@ impl Daemon {
 }
 
 impl Daemon {
-    /// The number of its process.
+    /// Returns the server's process ID.
     #[cfg_attr(
         not(feature = "dns"),
         expect(dead_code, reason = "name servers alone have a network of their own")

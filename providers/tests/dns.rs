@@ -1,4 +1,4 @@
-//! `provider=dns`: the answers of knot and dnsmasq, and of a name server that misbehaves.
+//! Tests `provider=dns` against knot, dnsmasq and a misbehaving name server.
 
 mod island;
 mod side_by_side;
@@ -29,7 +29,8 @@ fn failure(message: &str) -> Result<Seeds, DiscoverError> {
     Err(DiscoverError { provider: "dns", kind: FailureKind::Unavailable, message: message.to_owned() })
 }
 
-/// The seeds of `_gossip._udp.svc.test`, the lowest priority first; the time to live is that of one AAAA record.
+/// Returns the expected seeds of `_gossip._udp.svc.test`, lowest priority first. The TTL comes from one of the AAAA
+/// records.
 fn gossip() -> Seeds {
     seeds(&["10.0.0.1:7001", "10.0.0.2:7002", "[fd00::1]:7001", "[fd00::3]:7003"], 20, &[])
 }
@@ -171,8 +172,8 @@ async fn name_servers_that_misbehave() {
     assert_eq!(mute, failure(&lost));
 }
 
-/// Plays every way in which a name server fails a poll: the error is one line, and the same provider takes the answer of the
-/// server once that is mended.
+/// Tests every way in which a name server can fail a poll: the error is one line, and the same provider succeeds once
+/// the server recovers.
 #[tokio::test]
 async fn a_name_server_that_is_mended_is_believed_again() {
     let server = FaultNameServer::start();
@@ -217,7 +218,7 @@ async fn nobody_listens_at_the_name_server() {
     );
 }
 
-/// Plays what a server may put into an answer beside what it was asked for.
+/// Tests responses that contain records other than the requested ones.
 #[tokio::test]
 async fn what_cannot_be_a_seed_is_left_out() {
     let server = FaultNameServer::start();
@@ -232,7 +233,8 @@ async fn what_cannot_be_a_seed_is_left_out() {
     assert_eq!(zero, Ok(seeds(&["10.9.0.1:7946"], 7, &[warning])));
 }
 
-/// A time to live is told as the server gave it, and one with the highest bit is none (RFC 2181, 8).
+/// Checks that a TTL is reported unchanged, except that one with the highest bit set counts as zero (RFC 2181, section
+/// 8).
 #[tokio::test]
 async fn a_time_to_live_is_as_the_server_gave_it() {
     let server = FaultNameServer::start();

@@ -1,4 +1,4 @@
-//! `provider=exec`: real programs, of which some fail, hang or never end.
+//! Tests `provider=exec` with real commands, including ones that fail, hang or print endlessly.
 
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ fn a_program_that_fails_is_told_with_its_last_line() {
             "echo token AKIAIOSFODNN7EXAMPLE expired >&2; exit 3",
             "the command failed (exit status: 3): token <redacted> expired",
         ),
-        // The last of a pipe decides: a program that fails before it leaves nothing, and that is no empty list.
+        // A pipeline has the exit status of its last command. An earlier failure yields empty output, which must not
+        // count as an empty list.
         ("false | cat", "the command's output lists no address"),
         ("yes", "the command printed more than 4 MiB and was killed"),
     ] {

@@ -1,4 +1,5 @@
-//! A name server that misbehaves in the way that the first label of a name says. Loopback, UDP and TCP.
+//! Provides a name server on loopback (UDP and TCP) that simulates faults. The first label of the queried name selects
+//! the fault.
 
 use std::{
     collections::BTreeSet,
@@ -13,7 +14,7 @@ use std::{
 
 use crate::daemon::free_port;
 
-/// Types of records (RFC 1035, RFC 3596, RFC 2782).
+/// DNS record types (RFC 1035, RFC 3596, RFC 2782).
 const A: u16 = 1;
 const AAAA: u16 = 28;
 const SRV: u16 = 33;
@@ -21,10 +22,10 @@ const SRV: u16 = 33;
 /// Length of the header in front of the question (RFC 1035, 4.1.1).
 const HEADER: usize = 12;
 
-/// Flags of an answer with authority and recursion; the last four bits are the response code.
+/// Header flags of an authoritative response with recursion available. The low four bits are the response code.
 const NO_ERROR: u16 = 0x8580;
 
-/// The flag of an answer that was cut to fit into a datagram.
+/// The TC flag, which marks a response that was truncated to fit into a datagram.
 const TRUNCATED: u16 = 0x0200;
 
 /// The server's reaction to a query.
@@ -33,14 +34,14 @@ enum Answer {
     Bytes(Vec<u8>),
 }
 
-/// The way that a query came.
+/// The transport over which a query arrived.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Transport {
     Udp,
     Tcp,
 }
 
-/// A name and a type of records, as they were asked for.
+/// The name and record type of a query.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Question {
     name: String,
@@ -67,12 +68,12 @@ impl FaultNameServer {
         Self { port, mended }
     }
 
-    /// The spec that asks this server for `LABELS.bad.test`.
+    /// Returns a spec that queries this server for `LABELS.bad.test`.
     pub(crate) fn spec(&self, labels: &str) -> String {
         format!("provider=dns resolver=127.0.0.1:{} name={labels}.bad.test", self.port)
     }
 
-    /// Makes it a good server over UDP, for which every name has an address.
+    /// Turns off the faults over UDP, so that every name resolves to an address.
     pub(crate) fn mend(&self) {
         self.mended.store(true, Ordering::SeqCst);
     }
@@ -107,7 +108,7 @@ fn serve_tcp(tcp: &TcpListener) {
     }
 }
 
-/// Answers as the first label says. `seen` holds the questions asked before.
+/// Responds with the fault that the name's first label selects. `seen` holds the earlier questions.
 fn bad(query: &[u8], seen: &mut BTreeSet<Question>, transport: Transport) -> Answer {
     let Question { name, kind } = question(query);
     let fault = name.split('.').next().unwrap_or_default().trim_start_matches('_').to_owned();
@@ -140,7 +141,7 @@ fn bad(query: &[u8], seen: &mut BTreeSet<Question>, transport: Transport) -> Ans
     }
 }
 
-/// Answers every question for addresses with one, and every question for a service with one target.
+/// Responds correctly: with one address to an address query, and with one target to an SRV query.
 fn good(query: &[u8]) -> Answer {
     let records = match question(query).kind {
         A => vec![v4()],
@@ -176,23 +177,23 @@ fn v4() -> Vec<u8> {
     record(A, &[10, 9, 0, 1])
 }
 
-/// An address of a name that nobody asked for: the root.
+/// Returns an address record for a name that was not queried (the root).
 fn stray() -> Vec<u8> {
     [&[0], &v4()[2..]].concat()
 }
 
-/// A record of the name in the question, with a time to live of 7 s.
+/// Returns a record for the queried name, with a TTL of 7 s.
 fn record(kind: u16, data: &[u8]) -> Vec<u8> {
     let length = u16::try_from(data.len()).unwrap();
     [&[0xc0, 12], &kind.to_be_bytes()[..], &[0, 1, 0, 0, 0, 7], &length.to_be_bytes(), data].concat()
 }
 
-/// An SRV record for `LABEL.bad.test` at port 7946.
+/// Returns an SRV record for `LABEL.bad.test` at port 7946.
 fn target(label: &str) -> Vec<u8> {
     target_at(label, 7946)
 }
 
-/// An SRV record for `LABEL.bad.test` at this port.
+/// Returns an SRV record for `LABEL.bad.test` at `port`.
 fn target_at(label: &str, port: u16) -> Vec<u8> {
     let mut data = [0, 0, port].map(u16::to_be_bytes).concat();
     for label in [label, "bad", "test"] {

@@ -1,4 +1,4 @@
-//! `provider=file`: files as people, programs and Kubernetes replace them while they are read.
+//! Tests `provider=file` with files that editors, programs and Kubernetes replace between polls.
 
 use std::{
     fs,
@@ -9,7 +9,7 @@ use chronik_providers::{Discover, DiscoverError, FailureKind, Spec};
 
 use crate::command::discover;
 
-/// An empty folder for this test alone.
+/// Creates an empty directory private to this test.
 fn folder(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("file-{name}-{}", std::process::id()));
     fs::create_dir_all(&path).unwrap();
@@ -42,7 +42,7 @@ async fn a_file_that_is_replaced_is_read_anew() {
     fs::write(&next, "10.0.0.1\n10.0.0.2:1\n").unwrap();
     fs::rename(&next, &path).unwrap();
     assert_eq!(addrs(provider.as_ref()).await, ["10.0.0.1:7946", "10.0.0.2:1"]);
-    // An editor empties a file before it writes: the last good answer has to hold meanwhile.
+    // An editor truncates a file before writing it, so the last good result must remain in effect meanwhile.
     fs::write(&path, "").unwrap();
     let empty = format!("file: {} lists no address", path.display());
     assert_eq!(fail(provider.as_ref()).await.to_string(), empty);
@@ -50,7 +50,7 @@ async fn a_file_that_is_replaced_is_read_anew() {
     assert_eq!(addrs(provider.as_ref()).await, Vec::<String>::new(), "a list that is empty on purpose");
 }
 
-/// Plays a ConfigMap: the kubelet swaps a link to a folder, through which the file is another one at once.
+/// Simulates a ConfigMap update: the kubelet swaps a directory symlink, which replaces the file atomically.
 #[tokio::test]
 async fn a_config_map_is_followed() {
     let folder = folder("config-map");
@@ -81,7 +81,7 @@ async fn what_is_no_list_is_told() {
         assert_eq!(error.message, format!("{} {fault}", path.display()));
     };
     says(&folder, "cannot be read: it is a directory, not a file").await;
-    // A pipe that nobody writes to would hold a thread for ever, and a device may have no end.
+    // Reading a pipe without a writer would block a thread forever, and a device may never reach end of file.
     says(Path::new("/dev/null"), "cannot be read: it is a device, not a file").await;
     fs::write(&path, "x".repeat((4 << 20) + 1)).unwrap();
     says(&path, "cannot be read: it is larger than the limit of 4 MiB").await;

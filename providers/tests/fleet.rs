@@ -1,4 +1,4 @@
-//! The instances that moto.py makes, as boto3 describes them, and those among them that a spec should find.
+//! Compares the provider's results with boto3's description of the EC2 instances that `moto.py` creates.
 
 use std::{
     collections::BTreeSet,
@@ -12,15 +12,15 @@ use crate::{
     moto::Moto,
 };
 
-/// A moto with instances.
+/// A moto server populated with EC2 instances.
 pub(crate) struct Fleet {
     moto: Moto,
     instances: Vec<Value>,
-    /// Number of servers in the answer to one call, without the pages behind it.
+    /// Number of servers in the first page of a response.
     pub(crate) single_call: u64,
 }
 
-/// The outcome of a poll that found the instances wanted.
+/// The outcome of a poll that found the expected instances.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Finding {
     /// Number of addresses.
@@ -30,7 +30,7 @@ pub(crate) struct Finding {
 }
 
 impl Fleet {
-    /// Starts a moto and fills it.
+    /// Starts moto and creates the instances.
     pub(crate) fn start() -> Self {
         let moto = Moto::start();
         let made = moto.fill("fleet", &[]);
@@ -38,7 +38,7 @@ impl Fleet {
         Self { moto, instances, single_call: made["single_call"].as_u64().unwrap() }
     }
 
-    /// Polls with these keys of a spec.
+    /// Polls once with `keys` added to the spec.
     pub(crate) fn ask(&self, keys: &str) -> Output {
         let account = "region=us-east-1 access_key_id=any secret_access_key=any";
         discover(&format!("provider=aws endpoint={} {account} {keys}", self.moto.url), 1, &[])

@@ -1,4 +1,4 @@
-//! An HTTP server whose answers the test decides, even those that no HTTP server would give.
+//! Provides an HTTP server whose responses the test controls, including malformed ones.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -34,7 +34,7 @@ struct Header {
 }
 
 impl Request {
-    /// The value of a header, by its name in lower case.
+    /// Returns the value of the header `name`, which must be in lower case.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|header| header.name == name).map(|header| header.value.as_str())
     }
@@ -43,25 +43,25 @@ impl Request {
 /// The server's reaction to a request.
 #[derive(Clone)]
 pub(crate) enum Reply {
-    /// An answer: status, header lines (each with its line end) and body.
+    /// A response: status, header lines (each with its line ending) and body.
     Answer(u16, &'static str, String),
-    /// The end of the connection, without an answer.
+    /// Closes the connection without responding.
     Close,
-    /// The end of the connection, in the middle of the body.
+    /// Closes the connection in the middle of the body.
     Truncated,
-    /// Nothing, while the connection stays open.
+    /// Keeps the connection open and never responds.
     Silence,
 }
 
 /// A certificate of `localhost` and its key, made for one test.
 pub(crate) struct Identity {
-    /// Path of the certificate, which vouches for itself.
+    /// Path of the self-signed certificate.
     pub(crate) certificate: String,
     config: Arc<rustls::ServerConfig>,
 }
 
 impl Identity {
-    /// Has openssl make a certificate.
+    /// Generates a certificate with openssl.
     pub(crate) fn new(name: &str) -> Self {
         let file =
             |kind: &str| format!("{}/{name}-{kind}-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
@@ -150,7 +150,8 @@ impl HttpDouble {
         double
     }
 
-    /// The server's URL: `http://127.0.0.1:PORT`, or `https://localhost:PORT`, which its certificate is for.
+    /// Returns the server's URL: `http://127.0.0.1:PORT`, or with TLS `https://localhost:PORT`, which matches its
+    /// certificate.
     pub(crate) fn url(&self) -> String {
         match self.scheme {
             "https" => format!("https://localhost:{}", self.addr.port()),
@@ -158,12 +159,12 @@ impl HttpDouble {
         }
     }
 
-    /// Number of requests so far.
+    /// Returns the number of requests received so far.
     pub(crate) fn requests(&self) -> usize {
         self.requests.load(Ordering::SeqCst)
     }
 
-    /// Number of connections so far.
+    /// Returns the number of connections accepted so far.
     pub(crate) fn connections(&self) -> usize {
         self.connections.load(Ordering::SeqCst)
     }

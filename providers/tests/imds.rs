@@ -1,4 +1,5 @@
-//! A double of EC2's instance metadata, version 2. That of moto leaves out a header that the SDK needs.
+//! Provides a test double of the EC2 instance metadata service (IMDSv2). moto's version omits a header that the SDK
+//! needs.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -7,7 +8,7 @@ use crate::http_double::{HttpDouble, Reply, Request};
 /// The header with a token's time to live.
 const TTL: &str = "x-aws-ec2-metadata-token-ttl-seconds";
 
-/// The instance's role.
+/// Whether the instance has an IAM role.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     /// A role with the name `chronik`.
@@ -16,12 +17,12 @@ pub(crate) enum Role {
     Missing,
 }
 
-/// Starts the metadata of an instance in `us-east-1`.
+/// Starts a metadata service for an instance in `us-east-1`.
 pub(crate) fn start(role: Role) -> HttpDouble {
     HttpDouble::start(move |request, _| answer(request, role))
 }
 
-/// Starts the metadata of an instance that has neither region nor role when it is asked for them first.
+/// Starts a metadata service that has neither a region nor a role on the first request for each.
 pub(crate) fn start_late() -> HttpDouble {
     let known = ["/latest/meta-data/placement/region", "/latest/meta-data/iam/security-credentials/"]
         .map(|path| (path, AtomicBool::new(false)));

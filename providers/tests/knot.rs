@@ -1,4 +1,4 @@
-//! knot, an authoritative name server, with a zone to look things up in, and dnsmasq, a cache before it.
+//! Runs knot, an authoritative name server, with a test zone, and dnsmasq as a cache in front of it.
 
 use std::{
     fmt::Write as _,
@@ -10,8 +10,8 @@ use std::{
 
 use crate::daemon::{Daemon, free_port};
 
-/// The zone `svc.test`: records of each kind that a look-up may meet. In `.test`, since hickory answers for `.invalid` and
-/// `.localhost` by itself.
+/// The zone `svc.test`, with every kind of record that a lookup may encounter. It is under `.test` because hickory
+/// resolves `.invalid` and `.localhost` internally.
 const ZONE: &str = "\
 $ORIGIN svc.test.
 $TTL 300
@@ -82,24 +82,24 @@ impl Knot {
 
     /// Starts the server again at the same port.
     pub(crate) fn resume(&mut self) {
-        // Debian keeps servers in directories that only root's search path has.
+        // Debian installs servers in directories that are only on root's `PATH`.
         let path = format!("{}:/usr/sbin:/sbin", env_path());
         let mut command = Command::new("knotd");
         command.arg("-c").arg(self.dir.join("knot.conf")).env("PATH", path);
         self.daemon = Some(Daemon::start(&mut command, "server started").0);
     }
 
-    /// The server's address.
+    /// Returns the server's address.
     pub(crate) fn addr(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// The spec that asks this server for a name.
+    /// Returns a spec that queries this server for `name`.
     pub(crate) fn spec(&self, name: &str) -> String {
         format!("provider=dns resolver={} name={name}", self.addr())
     }
 
-    /// Changes the zone while it is served, and waits until the change is made.
+    /// Updates the zone on the running server and waits until the update is applied.
     pub(crate) fn update(&self, change: &str) {
         let mut child = Command::new("nsupdate").stdin(Stdio::piped()).spawn().expect(
             "nsupdate cannot be started: install bind9-dnsutils, or run tests/run as root once, which does",
@@ -116,7 +116,7 @@ impl Drop for Knot {
     }
 }
 
-/// A running dnsmasq: a cache that asks knot, and answers with no more records than those asked for.
+/// A running dnsmasq: a cache that forwards to knot and returns no additional records.
 pub(crate) struct Dnsmasq {
     _daemon: Daemon,
     port: u16,
@@ -143,7 +143,7 @@ impl Dnsmasq {
         Self { _daemon: daemon, port }
     }
 
-    /// The spec that asks this cache for a name.
+    /// Returns a spec that queries this cache for `name`.
     pub(crate) fn spec(&self, name: &str) -> String {
         format!("provider=dns resolver=127.0.0.1:{} name={name}", self.port)
     }

@@ -1,4 +1,5 @@
-//! moto, an imitation of EC2 and IAM that shares no code with the SDK: filters, pages, signatures, permissions.
+//! Runs moto, an EC2 and IAM emulator that shares no code with the SDK, to test filters, pagination, signatures and
+//! permissions.
 
 use std::{
     path::{Path, PathBuf},
@@ -9,7 +10,8 @@ use serde_json::Value;
 
 use crate::daemon::Daemon;
 
-/// The script that fills moto. Part of the program, since the tests of both crates use it, each in a folder of its own.
+/// The script that populates moto. It is embedded because the tests of both crates use it, from different working
+/// directories.
 const SCRIPT: &str = include_str!("moto.py");
 
 /// A running moto.

@@ -1,10 +1,10 @@
-//! The faults that a provider meets, row by row, each with the test that plays it. In all of them a poll fails in one line
-//! and the next good answer is taken. No fault may be missing, and no row may name a test that is gone.
+//! Maps each provider fault to the test that covers it. For every fault, the poll fails with a one-line error and the
+//! next valid response is accepted. Every fault must be listed, and every named test must exist.
 
 use std::fs;
 
-/// Faults of EC2 and its credentials: the situation and the test that plays it. A situation that no test can play begins
-/// with a dash, and has the reason in place of the test.
+/// EC2 and credential faults, as pairs of scenario and test name. A scenario that cannot be tested starts with a dash
+/// and has the reason in place of the test name.
 const AWS: &[(&str, &str)] = &[
     ("no credentials anywhere", "credentials_that_cannot_be_had"),
     ("the instance has no role", "an_instance_without_a_role"),

@@ -1,4 +1,4 @@
-//! Specs as users write them: those that are taken and their canonical forms, and the sentences that refuse others.
+//! Tests spec parsing: the canonical form of valid specs and the error messages for invalid ones.
 
 use chronik_providers::Spec;
 
@@ -11,7 +11,7 @@ fn assert_prints(text: &str, canonical: &str) {
     }
 }
 
-/// Asserts that a spec is refused with this sentence.
+/// Asserts that a spec is rejected with the given error message.
 fn assert_refused(text: &str, sentence: &str) {
     assert_eq!(Spec::parse(text).unwrap_err().to_string(), sentence, "{text}");
 }
@@ -152,7 +152,7 @@ mod aws {
     use super::{Spec, assert_prints, assert_refused};
 
     proptest! {
-        /// A spec may be quoted or not, whole or cut off: the secret in it is never shown.
+        /// Checks that a secret is never printed, whether the spec is quoted or unquoted, complete or truncated.
         #[test]
         fn no_secret_is_ever_printed(
             secret in "[A-Za-z0-9+/=]{12,40}",
@@ -170,7 +170,7 @@ mod aws {
         }
     }
 
-    /// Asserts that a spec with these keys, and the tag that every spec needs, is refused with this sentence.
+    /// Asserts that an AWS spec with `keys` and the mandatory tag filter is rejected with the given error message.
     fn assert_refused_with(keys: &str, sentence: &str) {
         assert_refused(&format!("provider=aws tag.a=b {keys}"), sentence);
     }
@@ -187,7 +187,7 @@ mod aws {
         );
     }
 
-    /// Templates write every key, and go-discover takes an empty value for none.
+    /// Checks that an empty value counts as unset, as in go-discover, because templates emit every key.
     #[test]
     fn empty_values_are_left_out_as_by_go_discover() {
         let empty = "provider=aws tag_key=a tag_value=b service=ec2 region=\"\" addr_type=\"\" access_key_id=\"\" \

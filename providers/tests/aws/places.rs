@@ -1,5 +1,5 @@
-//! Credentials and region, place by place: boto3, which is AWS's own, and the provider in the same environment, at doubles of
-//! EC2, STS, instance metadata and container credentials.
+//! Tests each source of AWS credentials and region. The provider and boto3 (AWS's Python SDK) run in the same
+//! environment, against doubles of EC2, STS, instance metadata and the container credentials service.
 
 use std::{
     fs,
@@ -26,11 +26,11 @@ use crate::{
 /// An access key in the environment.
 const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "AKIAENV"), ("AWS_SECRET_ACCESS_KEY", "secret")];
 
-/// A row of the table: its name, its environment, the last number of the address that EC2 has for its signer, and whether
-/// boto3 finds it too.
+/// A test case: its name, its environment, the last octet of the address that the EC2 double returns for the expected
+/// credentials, and whether boto3 finds that address too.
 type Row<'a> = (&'a str, &'a [(&'a str, &'a str)], &'a str, bool);
 
-/// The home of the tests in which AWS's tools find credentials.
+/// Creates a test environment whose home directory contains AWS configuration and credentials files.
 fn furnished(name: &str) -> World {
     let world = World::new(name);
     let process = r#"sh -c 'echo "{\"Version\":1,\"AccessKeyId\":\"AKIAPROC\",\"SecretAccessKey\":\"s\"}"'"#;
@@ -48,8 +48,8 @@ fn furnished(name: &str) -> World {
     world
 }
 
-/// Rows in which boto3 finds the instance, and the one that each finds. botocore takes an empty `AWS_REGION` for a region;
-/// the SDKs for Go and the tools made with them do not, as the provider: those rows have no boto3.
+/// Checks that the provider and boto3 pick the same credentials and region. botocore treats an empty `AWS_REGION` as a
+/// region, unlike the provider, the Go SDKs and tools built on them, so those cases are not compared with boto3.
 #[test]
 fn found_where_aws_tools_find() {
     let world = furnished("found");
@@ -112,7 +112,7 @@ fn found_where_aws_tools_find() {
     }
 }
 
-/// Asserts that a poll fails with a line that has these words.
+/// Asserts that a poll fails with a one-line error that contains all of `words`.
 fn assert_says(world: &World, keys: &str, row: &[(&str, &str)], words: &[&str]) {
     let output = world.ask(keys, row);
     let line = one_line(&output, 4);
@@ -211,7 +211,7 @@ fn the_error_names_the_file_and_the_command() {
     assert_says(&world, "profile=s", &[], &["the profile `s` needs an interactive login (SSO), which is not supported"]);
 }
 
-/// Number of processes with this command line.
+/// Returns the number of processes with the given command line.
 fn processes(words: &[&str]) -> usize {
     let line = words.join("\0");
     let entries = fs::read_dir("/proc").unwrap().map_while(Result::ok);
@@ -228,7 +228,7 @@ async fn a_credential_process_that_hangs_is_killed() {
     let sentence =
         "the credential_process of the profile `p` printed no credentials within 8s and was killed";
     assert_says(&world, "profile=p", &[], &[sentence]);
-    // The kernel ends a killed process when it has its turn.
+    // A killed process exits only when it is next scheduled.
     let gone = async {
         while processes(&["sleep", &mark]) > 0 {
             tokio::task::yield_now().await;
@@ -255,13 +255,14 @@ fn the_error_names_the_proxy() {
             discover("provider=aws tag.a=b region=us-east-1 endpoint=https://ec2.test", 1, &environment);
         let line = one_line(&output, 4);
         assert!(line.contains(&sentence) && !line.contains("user:secret"), "{line}");
-        // Without the proxy's name in it, an error is the endpoint's.
+        // When the proxy is bypassed, the error comes from the endpoint and does not name the proxy.
         let direct = [id, secret, ("HTTPS_PROXY", proxy.as_str()), ("NO_PROXY", "127.0.0.1")];
         assert_says(&world, "region=xx", &direct, &["AKIAENV-xx"]);
     }
 }
 
-/// A proxy would see the keys of the role, and answer with its own: EC2 alone is asked through it.
+/// Checks that only EC2 requests use the proxy, which could otherwise read the role's credentials or substitute its
+/// own.
 #[test]
 fn metadata_is_asked_past_the_proxy() {
     let world = furnished("past");
@@ -286,7 +287,7 @@ fn metadata_is_asked_past_the_proxy() {
     assert_eq!(seen.load(Ordering::SeqCst), 0, "requests without a signature by keys of a role");
 }
 
-/// Plays EC2 and STS over TLS, with a certificate that the system does not know.
+/// Tests EC2 and STS over TLS with a certificate that the system does not trust.
 #[test]
 fn a_bundle_of_certificates() {
     let world = World::new("bundle");
@@ -324,7 +325,8 @@ fn a_bundle_of_certificates() {
     assert!(one_line(&empty, 4).contains("AWS_CA_BUNDLE: /dev/null has no certificate in it"), "{empty:?}");
 }
 
-/// A silent STS, and one behind a black hole, is blamed instead of EC2; and the poll has its time.
+/// Checks that the error names STS instead of EC2 when STS is unresponsive or unreachable, and that the poll has enough
+/// time to report it.
 #[tokio::test]
 async fn sts_behind_a_black_hole() {
     let world = furnished("dark");
@@ -334,7 +336,7 @@ async fn sts_behind_a_black_hole() {
     assert_says(&world, "", &row, &[&place]);
 }
 
-/// EC2 tells its time in every answer, so that a wrong clock is known from a wrong key.
+/// Checks that clock skew is distinguished from a wrong key, using the `Date` header of EC2's response.
 #[test]
 fn a_clock_that_is_wrong() {
     for (headers, sentence) in [

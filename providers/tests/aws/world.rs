@@ -1,4 +1,5 @@
-//! Doubles of all places of credentials, a home for files, and boto3, which is asked in the same environment.
+//! Provides doubles of all AWS credential sources, a temporary home directory, and a way to run boto3 in the same
+//! environment.
 
 use std::{fs, process::Command};
 
@@ -11,11 +12,12 @@ use crate::{
     moto::program,
 };
 
-/// Asks EC2 as the AWS command line does; prints who signed and for which region, as the double answers.
+/// A boto3 script that queries EC2 as the AWS CLI does. It prints the addresses returned, which identify the signing
+/// key and region.
 const BOTO: &str = "import boto3\nc = boto3.client('ec2')\nprint([i['PrivateIpAddress'] for r in \
     c.describe_instances()['Reservations'] for i in r['Instances']])";
 
-/// Everything that credentials come from, and a home for files.
+/// Doubles of all credential sources, and a home directory for configuration files.
 pub(super) struct World {
     pub(super) home: String,
     ec2: HttpDouble,
@@ -24,14 +26,14 @@ pub(super) struct World {
     pub(super) container: HttpDouble,
 }
 
-/// The last signer that EC2 has seen, and the region.
+/// Returns the access key ID and the region in a request's signature.
 pub(super) fn signer(request: &Request) -> String {
     let signed = request.header("authorization").unwrap_or_default();
     let scope: Vec<_> = signed.split("Credential=").nth(1).unwrap_or_default().split('/').collect();
     format!("{} {}", scope.first().unwrap_or(&""), scope.get(2).unwrap_or(&""))
 }
 
-/// The answer of STS, whatever is asked.
+/// Returns a successful STS response to any request.
 pub(super) fn sts(request: &Request) -> Reply {
     let kind = if request.body.contains("WebIdentity") { "AssumeRoleWithWebIdentity" } else { "AssumeRole" };
     let credentials = "<Credentials><AccessKeyId>ASIASTS</AccessKeyId><SecretAccessKey>s</SecretAccessKey>\
@@ -46,7 +48,7 @@ impl World {
         let home = format!("{}/home-{name}-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
         fs::create_dir_all(format!("{home}/.aws")).unwrap();
         fs::write(format!("{home}/token"), "a.web.token").unwrap();
-        // The addresses tell who signed: the provider's output shows it, and boto3's.
+        // The returned address identifies the signing key, so it shows in both the provider's and boto3's output.
         let ec2 = HttpDouble::start(|request, _| {
             let last = match signer(request).as_str() {
                 "AKIAENV eu-west-3" => "1",
@@ -80,12 +82,12 @@ impl World {
         }
     }
 
-    /// Writes a file of the shared configuration.
+    /// Writes a shared AWS configuration file into the home directory.
     pub(super) fn file(&self, name: &str, text: &str) {
         fs::write(format!("{}/.aws/{name}", self.home), text).unwrap();
     }
 
-    /// The environment of a row: `$STS`, `$IMDS`, `$CONTAINER`, `$HOME` stand for what is there.
+    /// Returns the environment of a test case, with `$STS`, `$IMDS`, `$CONTAINER` and `$HOME` expanded.
     pub(super) fn environment(&self, row: &[(&str, &str)]) -> Vec<(String, String)> {
         let fill = |value: &str| {
             value
@@ -110,7 +112,7 @@ impl World {
             .collect()
     }
 
-    /// Asks by boto3; gives what it prints, or the last line of its complaint.
+    /// Queries EC2 with boto3, and returns its output or the last line of its error.
     pub(super) fn boto(&self, row: &[(&str, &str)]) -> String {
         let output = Command::new(program("python"))
             .args(["-c", BOTO])

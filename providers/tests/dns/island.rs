@@ -1,5 +1,5 @@
-//! A network of its own with real name servers at port 53, and a `/etc/resolv.conf` of its own, so that the C library and the
-//! provider are asked in the same situation. Made of namespaces, so that nothing of the host is touched.
+//! Provides an isolated network with real name servers on port 53 and a private `/etc/resolv.conf`, so that the C
+//! library and the provider resolve under the same conditions. It uses namespaces and leaves the host unchanged.
 
 use std::{
     fs,
@@ -13,30 +13,32 @@ use crate::{
     daemon::{Daemon, free_port},
 };
 
-/// Brings up loopback, with the addresses that BIND looks for, and a link at whose other end nobody answers, and puts the file in place. `$0` is the folder.
+/// The setup script. It brings up loopback with BIND's addresses, adds a link that drops all packets, and bind-mounts
+/// `resolv.conf` from the directory `$0`.
 const SETUP: &str = "ip link set lo up && ip addr add 127.0.0.18 dev lo && ip addr add 127.0.0.19 dev lo \
     && ip link add hole type veth peer name dark && ip link set dark up \
     && ip addr add 10.255.0.1/24 dev hole && ip link set hole up \
     && ip neigh add 10.255.0.2 lladdr 02:00:00:00:00:02 dev hole nud permanent \
     && mount --bind \"$0/resolv.conf\" \"$(realpath /etc/resolv.conf)\" && echo up >&2 && exec sleep infinity";
 
-/// The records, in a zone below `test`.
+/// The zone file of `svc.test`.
 const ZONE: &str = "$ORIGIN svc.test.\n$TTL 60\n@ SOA ns root 1 3600 600 86400 5\n@ NS ns\nns A 127.0.0.11\n\
     _c._udp SRV 1 0 7001 a\n_c._udp SRV 2 0 7002 b\na A 10.0.0.1\nb A 10.0.0.2\nm A 10.0.0.1\nm A 10.0.0.2\n";
 
-/// A zone that sends whoever asks for `svc.test` elsewhere.
+/// A zone that delegates `svc.test` to another name server.
 const REFERRING: &str =
     "$ORIGIN test.\n$TTL 60\n@ SOA ns.other. root 1 3600 600 86400 5\n@ NS ns.other.\nsvc NS ns.other.\n";
 
 const KNOT: &str = "server:\n  rundir: \"DIR\"\n  listen: 127.0.0.11@53\nlog:\n  - target: stderr\n    any: info\n\
     database:\n  storage: \"DIR\"\nzone:\n  - domain: svc.test\n    file: \"DIR/svc.zone\"\n    zonefile-load: whole\n    journal-content: none\n";
 
-/// unbound, which asks knot for the zone; at one of its addresses it refuses everybody.
+/// The configuration of unbound, which forwards the zone's queries to knot. On one of its addresses it refuses all
+/// queries.
 const UNBOUND: &str = "server:\n  do-daemonize: no\n  use-syslog: no\n  logfile: \"\"\n  verbosity: 1\n  username: \"\"\n  chroot: \"\"\n  directory: \"DIR\"\n  pidfile: \"\"\n\
     \x20 do-not-query-localhost: no\n  module-config: \"MODULES\"\n  local-zone: \"test.\" nodefault\nINTERFACES\n\
     stub-zone:\n  name: \"svc.test\"\n  stub-addr: 127.0.0.11\nremote-control:\n  control-enable: no\n";
 
-/// BIND, which refuses at one address, and at another sends elsewhere.
+/// The configuration of BIND, which refuses queries on one address and returns referrals on another.
 const NAMED: &str = "options { directory \"DIR\"; pid-file none; session-keyfile none; managed-keys-directory \"DIR\"; \
     listen-on { 127.0.0.18; 127.0.0.19; }; listen-on-v6 { none; }; recursion no; dnssec-validation no; };\n\
     controls { };\n\
@@ -133,7 +135,7 @@ impl Island {
         self.servers.push(server);
     }
 
-    /// A command that runs in this network.
+    /// Returns a command that runs inside the network's namespaces.
     fn enter(&self, program: &str) -> Command {
         let mut command = Command::new("nsenter");
         command
@@ -147,7 +149,7 @@ impl Island {
                 "--",
             ])
             .arg(program)
-            // Debian keeps servers in directories that only root's search path has.
+            // Debian installs servers in directories that are only on root's `PATH`.
             .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
         command
     }
@@ -157,7 +159,7 @@ impl Island {
         fs::write(self.dir.join("resolv.conf"), text).unwrap();
     }
 
-    /// The addresses that the C library finds for a name.
+    /// Returns the addresses that the C library resolves `name` to.
     pub(crate) fn c_library(&self, name: &str) -> Vec<IpAddr> {
         let output = self.enter("getent").args(["ahosts", name]).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
@@ -168,7 +170,7 @@ impl Island {
         ips
     }
 
-    /// The lines that the provider of a spec gives, addresses or complaints.
+    /// Runs the provider for `spec` and returns its output lines: addresses, warnings or errors.
     pub(crate) fn provider(&self, spec: &str) -> Vec<String> {
         let output = self.enter(example().to_str().unwrap()).arg(spec).output().unwrap();
         let bytes = [output.stdout, output.stderr].concat();

@@ -1,24 +1,25 @@
-//! The provider and the C library side by side, in one network, at the same real name servers: knot, unbound, dnsmasq, BIND.
+//! Compares the DNS provider with the C library's resolver, using the same real name servers: knot, unbound, dnsmasq
+//! and BIND.
 
 use std::net::IpAddr;
 
 use super::island::Island;
 
-/// The servers, by a word for what they do. [`Island`] starts them.
+/// The name servers' addresses, keyed by a label for their behaviour. [`Island`] starts them.
 const SERVERS: &[(&str, &str)] = &[
     ("good", "127.0.0.11"),      // knot, which has the zone
-    ("bogus", "127.0.0.12"),     // unbound, which says SERVFAIL: its trust anchor does not fit
-    ("recursive", "127.0.0.14"), // unbound, which asks knot
+    ("bogus", "127.0.0.12"),     // unbound, which returns SERVFAIL: its trust anchor does not match
+    ("recursive", "127.0.0.14"), // unbound, which queries knot
     ("refusing", "127.0.0.15"),  // unbound, which refuses without repeating the question
-    ("idle", "127.0.0.16"),      // dnsmasq, which knows nobody to ask and says REFUSED
-    ("cache", "127.0.0.17"),     // dnsmasq, which asks knot
-    ("foreign", "127.0.0.18"),   // BIND, which has no zone and says REFUSED
-    ("lame", "127.0.0.19"),      // BIND, which names another server that is not there
-    ("silent", "10.255.0.2"),    // nobody, and packets get lost
-    ("closed", "127.0.0.99"),    // nobody, and packets are refused
+    ("idle", "127.0.0.16"),      // dnsmasq, which has no upstream server and returns REFUSED
+    ("cache", "127.0.0.17"),     // dnsmasq, which forwards to knot
+    ("foreign", "127.0.0.18"),   // BIND, which has no zone and returns REFUSED
+    ("lame", "127.0.0.19"),      // BIND, which refers to a server that does not exist
+    ("silent", "10.255.0.2"),    // no server; packets are dropped
+    ("closed", "127.0.0.99"),    // no server; the port is closed
 ];
 
-/// Situations in which the C library finds the name.
+/// Lists of name servers with which the C library resolves the name.
 const ROWS: &[&str] = &[
     "good",
     "cache",
@@ -43,7 +44,7 @@ const ROWS: &[&str] = &[
 fn resolv_conf(row: &str) -> String {
     let addr = |word: &str| SERVERS.iter().find(|(known, _)| *known == word).unwrap().1;
     let servers: String = row.split(' ').map(|word| format!("nameserver {}\n", addr(word))).collect();
-    // The C library waits 5 s for a silent server otherwise.
+    // By default the C library waits 5 s for an unresponsive server.
     servers + "options timeout:1\n"
 }
 
@@ -79,7 +80,7 @@ fn a_search_list_is_tried_on_request() {
     }
 }
 
-/// Each server is named with its fault.
+/// Checks that the error names each server and how it failed.
 #[test]
 fn the_error_says_whose_fault_it_is() {
     let island = Island::start();
@@ -87,7 +88,7 @@ fn the_error_says_whose_fault_it_is() {
     let sentence = "error: dns: no name server answers for m.svc.test.: 127.0.0.12 returned SERVFAIL, \
         127.0.0.18 returned REFUSED, 127.0.0.99 is not a name server: the port is closed";
     assert_eq!(island.provider("provider=dns name=m.svc.test"), [sentence]);
-    // Without a line that names one, the server is the host itself, as for the C library.
+    // Without a `nameserver` line, the local host is queried, as the C library does.
     island.resolv_conf("");
     let sentence =
         "error: dns: no name server answers for m.svc.test.: 127.0.0.1 is not a name server: the port is closed";
