@@ -69,7 +69,7 @@ def test_double_missed_change(double):
         wait_for_trouble(host, "node 3 missed a membership change")
     eventually(fourth.votes)
     double.cluster.add_host().start()
-    wait_for_trouble(first, "held by the agent: node 3 missed")
+    wait_for_trouble(first, "blocked by the agent: node 3 missed")
     assert double.changes() == [4]
 
     # Electing the stale member must not undo the change.
@@ -91,7 +91,7 @@ def test_double_forgotten_log(double):
     third.start()
     wait_for_trouble(first, "node 3 lost its Raft log in a restart")
     double.cluster.add_host().start()
-    wait_for_trouble(first, "held by the agent")
+    wait_for_trouble(first, "blocked by the agent")
     assert double.changes() == []
 
     # Restarts that the agent did not witness show only in their effect.
