@@ -73,7 +73,8 @@ fn a_founder_looks_into_its_server_before_it_accepts_an_override() {
     assert_eq!(host.reasons(), ["override_pending"]);
     host.machine.give_up(named.id(), nobody(), host.now).unwrap();
     host.drain();
-    assert!(!host.reasons().contains(&"override_pending"), "an operator has taken it back");
+    let cluster = host.machine.cluster().unwrap().id;
+    assert_eq!((host.decision(), cluster), ("bootstrap", one.id()), "the override was withdrawn");
 
     let mut begun = Host::knowing(config(3), &one);
     begun.machine.server_begins(blank_server("s"), begun.now);
