@@ -160,7 +160,7 @@ fn every_record_opens_with_its_votes_cluster_and_decision() {
 #[test]
 fn an_etcd_that_was_initialised_with_another_token_is_not_taken_for_a_foreign_one() {
     let hosts = Hosts::new();
-    let server = format!("--server=etcd=http://{}", hosts.addrs[5]);
+    let server = format!("--server=etcd=http://{}:2379", hosts.addrs[5]);
     let agent = hosts.start("established", "a", &["--bootstrap-expect=3", &server]);
     let request = json!({"server_id": "etcd-a", "has_state": true, "once": true, "group": "1234abcd"});
     let response = agent.put("/v1/server", &request.to_string()).json();
