@@ -197,7 +197,8 @@ fn every_error_is_a_problem_document_that_says_what_to_do() {
         (
             agent.get("/v1/members?index=x"),
             400,
-            "`index=x` is not a valid index: send the X-Chronik-Index of the last response, or leave it out".into(),
+            "`index=x` is not a valid index: send the X-Chronik-Index of the last response, or leave it out"
+                .into(),
         ),
         (
             agent.get("/v1/members?index=1&wait=1h"),
@@ -245,11 +246,7 @@ fn a_body_that_does_not_read_is_a_problem_that_says_what_to_send() {
              for a host name, use --retry-join"
                 .into(),
         ),
-        (
-            agent.post("/v1/join", &large),
-            413,
-            format!("the body is larger than 65536 bytes: {shape}"),
-        ),
+        (agent.post("/v1/join", &large), 413, format!("the body is larger than 65536 bytes: {shape}")),
         (
             plain("/v1/join"),
             415,

@@ -315,8 +315,7 @@ fn completions_and_manual_pages_are_printed() {
         assert!(page.contains(&format!(".SH {section}\n")), "{section}");
     }
     assert!(run(["man", "wait"]).out.contains("wait"));
-    let expected =
-        "chronik-agent: unknown command `nothing`: `chronik-agent --help` lists the commands\n";
+    let expected = "chronik-agent: unknown command `nothing`: `chronik-agent --help` lists the commands\n";
     assert_eq!(run(["man", "nothing"]), Ended::failed(64, expected));
 }
 

@@ -98,7 +98,10 @@ fn the_keys_of_a_running_cluster_change_and_no_member_is_called_failed() {
     let Ended { code, out: table, .. } = keys(&["use", &second]);
     assert_eq!(code, 0, "{table}");
     let Ended { code, out: table, .. } = keys(&["remove", &second]);
-    assert!(code == 1 && table.contains("is the primary key, used for sending: use another one first"), "{table}");
+    assert!(
+        code == 1 && table.contains("is the primary key, used for sending: use another one first"),
+        "{table}"
+    );
     // A member that is down is reported, and takes part in the rotation again once it is back.
     c.kill();
     let Ended { code, out: table, .. } = keys(&["list"]);
@@ -165,9 +168,9 @@ fn another_key_is_named_on_both_sides_and_mended_by_the_file_alone() {
     let trouble = || {
         let trouble = d.get("/v1/info").json()["encryption"]["trouble"].clone();
         let text = trouble.as_str().unwrap_or_default();
-        if text
-            .ends_with("line 1 is not a valid key: write the base64 of 32 bytes, as `chronik-agent keygen` prints it")
-        {
+        if text.ends_with(
+            "line 1 is not a valid key: write the base64 of 32 bytes, as `chronik-agent keygen` prints it",
+        ) {
             Ok(())
         } else {
             Err(format!("{trouble}"))

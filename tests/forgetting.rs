@@ -29,8 +29,7 @@ fn a_failed_member_is_forgotten_everywhere_within_a_second_and_comes_back_when_i
     let [mut a, b, mut c] = three(&["--encrypt-key-file", &key]);
     let refused = forget(&a, "c");
     assert_eq!(refused.code, 1);
-    let remedy =
-        "is alive: stop its agent first, with `chronik-agent leave` on its host, and then retry";
+    let remedy = "is alive: stop its agent first, with `chronik-agent leave` on its host, and then retry";
     assert!(refused.error.contains(remedy), "{refused:?}");
     let asked = run(["forget", "c", &a.at()]);
     assert_eq!(asked.code, 1);
@@ -65,7 +64,9 @@ fn a_member_that_was_only_out_of_reach_is_back_as_soon_as_it_speaks() {
     for agent in [&a, &b] {
         let forgotten = forget(agent, "c");
         assert!(
-            forgotten.out.contains("without --encrypt-key-file run the same command on every other node too: "),
+            forgotten
+                .out
+                .contains("without --encrypt-key-file run the same command on every other node too: "),
             "{forgotten:?}"
         );
         within(Duration::from_secs(10), || all_say([agent], &[("a", "alive"), ("b", "alive")]));

@@ -299,7 +299,10 @@ fn a_first_start_that_failed_on_all_is_tried_again_once_all_are_seen_to_be_blank
     }
     let alone = exec(0, "3s", &["echo", "STARTED"]).wait_with_output().unwrap();
     let error = String::from_utf8(alone.stderr).unwrap();
-    assert!(alone.status.code() == Some(3) && error.contains("are not all confirmed to have no data"), "{error}");
+    assert!(
+        alone.status.code() == Some(3) && error.contains("are not all confirmed to have no data"),
+        "{error}"
+    );
     let again: Vec<_> = (0..3).map(|at| exec(at, "30s", &["echo", "STARTED"])).collect();
     for child in again {
         let output = child.wait_with_output().unwrap();
@@ -353,7 +356,9 @@ fn an_operator_overrides_and_resets() {
     assert_eq!(code, 0, "{remark}");
     assert!(remark.starts_with("This bootstraps a new cluster in place of cluster "), "{remark}");
     assert!(
-        remark.contains("node-2 does not accept operator commands from other agents without --encrypt-key-file"),
+        remark.contains(
+            "node-2 does not accept operator commands from other agents without --encrypt-key-file"
+        ),
         "{remark}"
     );
     assert!(told_first.ends_with(" once the same command has been run on those nodes too\n"), "{told_first}");
@@ -439,7 +444,10 @@ fn an_override_that_a_founder_refuses_changes_nothing_and_is_taken_back() {
     let Ended { code, out, error } =
         run(["bootstrap", "override", &agents[0].at(), "--founders", &ids.join(","), "--yes"]);
     assert_eq!((code, out.as_str()), (1, ""), "{error}");
-    assert!(error.contains("node-2 has a server that has been started, holds data, or was told to start"), "{error}");
+    assert!(
+        error.contains("node-2 has a server that has been started, holds data, or was told to start"),
+        "{error}"
+    );
     let waits = |answer: &Value| answer["reasons"][0]["code"] == "override_pending";
     wait_until(&agents[2], LOOK, waits);
     let answer = wait_until(&agents[0], LOOK, waits);
@@ -540,7 +548,8 @@ fn every_refusal_names_field_value_and_remedy() {
     let server_id = "`server_id`: \"\" is not a valid server id: 1 to 128 bytes without control characters";
     let answer = put("/v1/server", json!({"server_id": "", "has_state": false}));
     assert_eq!(answer, (400, server_id.to_owned()));
-    let cluster_id = "`cluster_id`: \"x\" is not a valid cluster id: a UUID as `chronik-agent bootstrap` prints it";
+    let cluster_id =
+        "`cluster_id`: \"x\" is not a valid cluster id: a UUID as `chronik-agent bootstrap` prints it";
     assert_eq!(established(json!({"cluster_id": "x"})), (400, cluster_id.to_owned()));
     for (voter, expected) in [
         (json!({"id": "x"}), "`voters[0].id`: \"x\" is not a valid node id: "),

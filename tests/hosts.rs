@@ -91,7 +91,10 @@ fn a_member_that_cannot_be_reached_stays_as_it_is_and_is_told_of_once() {
         ["b", "c"].map(|name| start(name, &addrs[usize::from(name == "c") + 1], &["--join", &seeds]));
     let told = |agent: &Agent| {
         let lines = agent.log();
-        lines.lines().filter(|line| line.contains("a member is sending messages") && line.contains(&nowhere)).count()
+        lines
+            .lines()
+            .filter(|line| line.contains("a member is sending messages") && line.contains(&nowhere))
+            .count()
     };
     // An earlier suspicion may still be open.
     let is_settled = |agent: &Agent| {

@@ -125,7 +125,11 @@ fn a_damaged_list_of_peers_is_no_obstacle() {
     agent.kill();
     fs::write(agent.dir.0.join("state/peers.json"), "garbage").unwrap();
     agent.restart();
-    assert!(agent.log().contains("cannot read the member addresses cached by the last run"), "{}", agent.log());
+    assert!(
+        agent.log().contains("cannot read the member addresses cached by the last run"),
+        "{}",
+        agent.log()
+    );
 }
 
 #[test]

@@ -53,10 +53,7 @@ fn a_lost_majority_is_one_line_and_ends_by_what_it_says() {
     let (watcher, others) = agents.split_first_mut().unwrap();
     others[0].kill();
     let missing = line(watcher, "voter-failed");
-    assert!(
-        missing.contains(" WARN ") && missing.contains("voter unavailable: node-2; 2 of 3"),
-        "{missing}"
-    );
+    assert!(missing.contains(" WARN ") && missing.contains("voter unavailable: node-2; 2 of 3"), "{missing}");
     assert_eq!(hosts(&missing), ["node-2"]);
     others[0].restart();
     within(BOUND, || {
@@ -118,7 +115,10 @@ fn commands_are_given_each_event_of_their_kind_and_end_with_the_agent() {
         serde_json::from_str::<Value>(first).map_err(|error| error.to_string())
     });
     assert_eq!((&event["event"], &event["level"]), (&"decision".into(), &"info".into()), "{event}");
-    assert!(event["text"].as_str().unwrap().starts_with("the decision for the local server is `bootstrap`"), "{event}");
+    assert!(
+        event["text"].as_str().unwrap().starts_with("the decision for the local server is `bootstrap`"),
+        "{event}"
+    );
     let failed = "the command of --on decision=echo … failed: exit status: 3: no such pager";
     within(BOUND, || if agent.log().contains(failed) { Ok(()) } else { Err(agent.log()) });
 

@@ -537,7 +537,10 @@ fn members_differ_ends_with_the_wrong_report() {
     let other = places[1].start(&["--join", &all, "--endpoint", "peer=:2380"]);
     adopt(&other, 1000, &peers[1..]);
     let message = message(&asked, "members_differ");
-    assert!(message.contains("only in the server's list: node-1; only in the agent's list: none"), "{message}");
+    assert!(
+        message.contains("only in the server's list: node-1; only in the agent's list: none"),
+        "{message}"
+    );
     assert!(message.ends_with("`chronik-agent bootstrap retract` on the node that made it"), "{message}");
     assert_eq!(run(["bootstrap", "retract", &other.at()]).code, 0);
     let answer = wait_until(&asked, LOOK, |answer| answer["reasons"] == json!([]));

@@ -94,7 +94,10 @@ fn the_command_line_brings_the_token() {
     let (mut agent, port) = start_guarded(&[]);
     let at = format!("--http=127.0.0.1:{port}");
     let Ended { code, error, .. } = run(["members", &at]);
-    assert!(code == 1 && error.contains("refused /v1/members: this request needs the token"), "{code} {error}");
+    assert!(
+        code == 1 && error.contains("refused /v1/members: this request needs the token"),
+        "{code} {error}"
+    );
     let file = agent.dir.0.join("token").display().to_string();
     assert_eq!(run(["members", &at, "--http-token-file", &file]).code, 0);
     assert_eq!(run(["health", &at]).code, 0);

@@ -68,11 +68,17 @@ async fn services() {
     assert_eq!(ask("_x._udp.svc.test").await, failure("_x._udp.svc.test. does not exist (NXDOMAIN)"));
     assert_eq!(
         ask("_x._udp.servfail.test").await,
-        failure(&format!("no name server answers for _x._udp.servfail.test.: {} returned SERVFAIL", knot.addr()))
+        failure(&format!(
+            "no name server answers for _x._udp.servfail.test.: {} returned SERVFAIL",
+            knot.addr()
+        ))
     );
     assert_eq!(
         ask("_x._udp.foreign.test").await,
-        failure(&format!("no name server answers for _x._udp.foreign.test.: {} returned REFUSED", knot.addr()))
+        failure(&format!(
+            "no name server answers for _x._udp.foreign.test.: {} returned REFUSED",
+            knot.addr()
+        ))
     );
     assert!(ask("_loop._udp.svc.test").await.is_err());
 }
@@ -168,7 +174,8 @@ async fn name_servers_that_misbehave() {
     let mut warnings = half.warnings.clone();
     warnings.push(said("drop", "did not respond"));
     assert_eq!(mixed, Ok(Seeds { warnings, ..half }), "some targets are answered");
-    let lost = format!("no target of _mute._udp.bad.test. has an address: {}", said("drop", "did not respond"));
+    let lost =
+        format!("no target of _mute._udp.bad.test. has an address: {}", said("drop", "did not respond"));
     assert_eq!(mute, failure(&lost));
 }
 

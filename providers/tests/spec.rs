@@ -315,11 +315,16 @@ mod aws {
             "provider=aws: states: `up` is not an instance state: the states are pending, running, shutting-down, \
              stopped, stopping, terminated",
         );
-        assert_refused_with("region=US", "provider=aws: region: `US` is not a valid region: write one like us-east-1");
+        assert_refused_with(
+            "region=US",
+            "provider=aws: region: `US` is not a valid region: write one like us-east-1",
+        );
         for size in ["4", "1001", "x"] {
             assert_refused_with(
                 &format!("page_size={size}"),
-                &format!("provider=aws: page_size: `{size}` is not a valid EC2 page size: use a number from 5 to 1000"),
+                &format!(
+                    "provider=aws: page_size: `{size}` is not a valid EC2 page size: use a number from 5 to 1000"
+                ),
             );
         }
         for url in ["localhost:1", "ftp://a", "http://", "http://a b", "http://u:p@h", "http://h?q"] {

@@ -386,8 +386,14 @@ mod tests {
         let name = "is not a valid host name: use labels of 1 to 63 letters, digits, `-` and `_` with dots between them, 253 characters \
                     at most (international names in their xn-- form)";
         for (host, sentence) in [
-            ("10.0.0.256", "is not a valid IPv4 address: write four numbers from 0 to 255 with dots between them"),
-            ("10.0.0", "is not a valid IPv4 address: write four numbers from 0 to 255 with dots between them"),
+            (
+                "10.0.0.256",
+                "is not a valid IPv4 address: write four numbers from 0 to 255 with dots between them",
+            ),
+            (
+                "10.0.0",
+                "is not a valid IPv4 address: write four numbers from 0 to 255 with dots between them",
+            ),
             ("-x", name),
             ("a b", name),
             ("db1..example.com", name),

@@ -133,7 +133,8 @@ fn the_error_names_the_place() {
     let session = [("AWS_SESSION_TOKEN", "t")];
     assert_says(&world, region, &session, &[&other("AWS_SESSION_TOKEN"), "AWS_ACCESS_KEY_ID and"]);
     for bad in ["garbage value", "us-east-1 ", "us-east-1\n", "http://x/y", "us_east_1"] {
-        let sentence = format!("AWS_REGION is {bad:?}, which is not a valid region: write one like us-east-1");
+        let sentence =
+            format!("AWS_REGION is {bad:?}, which is not a valid region: write one like us-east-1");
         assert_says(&world, "", &[id, secret, ("AWS_REGION", bad)], &[&sentence]);
     }
     let token = ("AWS_WEB_IDENTITY_TOKEN_FILE", "$HOME/token");
@@ -208,7 +209,12 @@ fn the_error_names_the_file_and_the_command() {
     let line = one_line(&output, 4);
     assert!(line.contains("the credential_process of the profile `p` failed (exit status: 3)"), "{line}");
     assert!(!line.contains(secret), "{line}");
-    assert_says(&world, "profile=s", &[], &["the profile `s` needs an interactive login (SSO), which is not supported"]);
+    assert_says(
+        &world,
+        "profile=s",
+        &[],
+        &["the profile `s` needs an interactive login (SSO), which is not supported"],
+    );
 }
 
 /// Returns the number of processes with the given command line.

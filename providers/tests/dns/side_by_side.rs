@@ -90,8 +90,7 @@ fn the_error_says_whose_fault_it_is() {
     assert_eq!(island.provider("provider=dns name=m.svc.test"), [sentence]);
     // Without a `nameserver` line, the local host is queried, as the C library does.
     island.resolv_conf("");
-    let sentence =
-        "error: dns: no name server answers for m.svc.test.: 127.0.0.1 is not a name server: the port is closed";
+    let sentence = "error: dns: no name server answers for m.svc.test.: 127.0.0.1 is not a name server: the port is closed";
     assert_eq!(island.provider("provider=dns name=m.svc.test"), [sentence]);
 }
 
