@@ -216,7 +216,7 @@ async fn when_nobody_has_records() {
                  127.0.0.1:3 did not respond",
             ),
         ),
-        (vec![Code(BADVERS)], nobody("127.0.0.1:1 says BADVERS")),
+        (vec![Code(BADVERS)], nobody("127.0.0.1:1 returned BADVERS")),
         (
             vec![Cut],
             nobody("127.0.0.1:1 sent a truncated response and the TCP retry failed (connection refused)"),
