@@ -201,11 +201,7 @@ impl Agent {
             machine.await_both_families();
         }
         if let Some(error) = fault {
-            tracing::error!(
-                %error,
-                "the state file is unusable, so this agent cannot vote in bootstrap: run `chronik-agent bootstrap` \
-                 and follow its advice"
-            );
+            log_unusable_state(&error);
             machine.handle_fault(error.reason(), started.instant);
         }
         let sources = asking::sources(&config, &mut rng)?;
@@ -405,4 +401,12 @@ fn system_rng() -> rand::rngs::ThreadRng {
 /// Generates the signing key for a new node.
 fn new_key() -> NodeKey {
     NodeKey::new(&Zeroizing::new(system_rng().random()))
+}
+
+fn log_unusable_state(error: &impl std::fmt::Display) {
+    tracing::error!(
+        %error,
+        "the state file is unusable, so this agent cannot vote in bootstrap: run `chronik-agent bootstrap` \
+         and follow its advice"
+    );
 }

@@ -154,6 +154,31 @@ fn voters() -> Vec<Route> {
     ]
 }
 
+/// Returns the routes that list and change the gossip keys.
+fn keyring() -> Vec<Route> {
+    vec![
+        get("/v1/keys", "the ids of every member's gossip keys", keys::list)
+            .answers::<api::keys::KeysAnswer>(),
+        post(
+            "/v1/keys/install",
+            "install a gossip key on every member; it is accepted but not yet used for sending",
+            keys::install,
+        )
+        .takes::<api::keys::InstallRequest>()
+        .answers::<api::keys::KeysAnswer>(),
+        post(
+            "/v1/keys/use",
+            "make every member send with this gossip key; all members must already have it",
+            keys::use_key,
+        )
+        .takes::<api::keys::KeyIdRequest>()
+        .answers::<api::keys::KeysAnswer>(),
+        post("/v1/keys/remove", "remove this gossip key from every member", keys::remove)
+            .takes::<api::keys::KeyIdRequest>()
+            .answers::<api::keys::KeysAnswer>(),
+    ]
+}
+
 /// Returns all routes, in the order used by docs/reference/api.md and by the error for an unknown path.
 fn routes() -> Vec<Route> {
     let mut routes = members();
@@ -201,25 +226,9 @@ fn routes() -> Vec<Route> {
             .answers::<api::JoinAnswer>(),
         post("/v1/leave", "leave the gossip cluster gracefully and stop the agent", act::leave)
             .answers::<api::LeaveAnswer>(),
-        get("/v1/keys", "the ids of every member's gossip keys", keys::list)
-            .answers::<api::keys::KeysAnswer>(),
-        post(
-            "/v1/keys/install",
-            "install a gossip key on every member; it is accepted but not yet used for sending",
-            keys::install,
-        )
-        .takes::<api::keys::InstallRequest>()
-        .answers::<api::keys::KeysAnswer>(),
-        post(
-            "/v1/keys/use",
-            "make every member send with this gossip key; all members must already have it",
-            keys::use_key,
-        )
-        .takes::<api::keys::KeyIdRequest>()
-        .answers::<api::keys::KeysAnswer>(),
-        post("/v1/keys/remove", "remove this gossip key from every member", keys::remove)
-            .takes::<api::keys::KeyIdRequest>()
-            .answers::<api::keys::KeysAnswer>(),
+    ]);
+    routes.extend(keyring());
+    routes.extend(vec![
         get("/livez", "succeeds if the process is running", about::livez),
         get(
             "/readyz",
