@@ -37,11 +37,13 @@ class Crate:
         self.paths: dict[int, Node] = {int(key): path for key, path in document["paths"].items()}
         self.ids = {(path["kind"], *path["path"]): key for key, path in self.paths.items()}
         self.root = self.items[document["root"]]
+        # The public path that stands for each type and trait in signatures, by the path of its definition.
+        self.public_names: dict[tuple[str, ...], str] = {}
 
     def path(self, path: Node) -> str:
-        """Renders a named type or trait. The workspace's own lose their module, so that they can move."""
+        """Renders a named type or trait. The workspace's own go by a public path, so that they can be moved and renamed."""
         segments = self.paths[path["id"]]["path"] if path["id"] in self.paths else path["path"].split("::")[-1:]
-        name = segments[-1] if segments[0] in self.workspace else "::".join(segments)
+        name = self.public_names.get(tuple(segments), "::".join(segments))
         return name + self.arguments(path["args"])
 
     def arguments(self, arguments: Node | None) -> str:
@@ -122,7 +124,10 @@ class Crate:
         match kind:
             case "module":
                 yield f"mod {name}"
-                yield from self.children(content, name)
+                for crate, child, path in self.children(content, name):
+                    yield from crate.facts(child, path)
+            case "use":
+                yield f"use {'::'.join(self.paths[content['id']]['path'])} as {name}"
             case "function":
                 prefix = "async " if content["header"]["is_async"] else ""
                 yield f"{prefix}fn {name}{self.generics(content['generics'])}{self.signature(content['sig'])}"
@@ -143,22 +148,31 @@ class Crate:
             case _:
                 yield f"{kind} {name}"
 
-    def children(self, module: Node, name: str) -> Iterator[str]:
+    def children(self, module: Node, name: str) -> Iterator[tuple["Crate", Node, str]]:
+        """Yields the items of a module with their crates and paths, following re-exports within the workspace."""
         for item in (self.items[child] for child in module["items"]):
             if (use := item["inner"].get("use")) is None:
-                yield from self.facts(item, f"{name}::{item['name']}")
+                yield self, item, f"{name}::{item['name']}"
                 continue
             crate, target = self, self.items.get(use["id"])
             if target is None:
                 path = self.paths[use["id"]]
                 if (crate := self.workspace.get(path["path"][0])) is None:
-                    yield f"use {'::'.join(path['path'])} as {name}::{use['name']}"
+                    yield self, item, f"{name}::{use['name']}"
                     continue
                 target = crate.items[crate.ids[path["kind"], *path["path"]]]
             if use["is_glob"]:
                 yield from crate.children(target["inner"]["module"], name)
             else:
-                yield from crate.facts(target, f"{name}::{use['name']}")
+                yield crate, target, f"{name}::{use['name']}"
+
+    def definitions(self, module: Node, name: str) -> Iterator[tuple[str, tuple[str, ...]]]:
+        """Yields each public path below a module with the path of its definition."""
+        for crate, item, path in self.children(module["inner"]["module"], name):
+            if "module" in item["inner"]:
+                yield from crate.definitions(item, path)
+            elif item["id"] in crate.paths:
+                yield path, tuple(crate.paths[item["id"]]["path"])
 
     def fields(self, item: Node, name: str) -> Iterator[str]:
         """Describes a struct or a variant. If a program can build it with a literal, it cannot gain a field."""
@@ -206,17 +220,29 @@ class Crate:
                     yield from self.facts(member, f"{header}, {member['name']}")
 
 
-def public_api(directory: Path) -> set[str]:
-    workspace: dict[str, Crate] = {}
-    for file in directory.glob("*.json"):
-        workspace[file.stem] = Crate(file, workspace)
-    if not workspace:
-        sys.exit(f"rust_api.py: {directory} contains no rustdoc JSON")
-    return {fact for name, crate in workspace.items() for fact in crate.facts(crate.root, name)}
+class Api:
+    """The public API of a workspace."""
+
+    def __init__(self, directory: Path) -> None:
+        self.crates: dict[str, Crate] = {}
+        for file in directory.glob("*.json"):
+            self.crates[file.stem] = Crate(file, self.crates)
+        if not self.crates:
+            sys.exit(f"rust_api.py: {directory} contains no rustdoc JSON")
+        self.definitions = dict(item for name, c in self.crates.items() for item in c.definitions(c.root, name))
+
+    def facts(self, common_paths: set[str]) -> set[str]:
+        """Returns all facts, naming each type by the first of its paths that both APIs have."""
+        names = {self.definitions[path]: path for path in sorted(common_paths, reverse=True)}
+        for crate in self.crates.values():
+            crate.public_names = names
+        return {fact for name, crate in self.crates.items() for fact in crate.facts(crate.root, name)}
 
 
 def main(baseline: str, current: str) -> int:
-    before, after = public_api(Path(baseline)), public_api(Path(current))
+    old, new = Api(Path(baseline)), Api(Path(current))
+    common_paths = old.definitions.keys() & new.definitions.keys()
+    before, after = old.facts(common_paths), new.facts(common_paths)
     broken = sorted(before - after)
     for fact in broken:
         print(f"no longer holds: {fact}")
