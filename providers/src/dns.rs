@@ -1,4 +1,8 @@
 //! Implements `provider=dns`, which discovers seeds from SRV records, or from A and AAAA records.
+//!
+//! hickory-resolver sends each query to one name server ([`exchange`]). This module adds failover between name servers
+//! ([`servers`]), stricter reading of responses ([`answer`]) and the lookup of seeds ([`lookup`], [`search`]). Each of
+//! these explains why hickory's `Resolver` is not enough. Nothing is cached between polls.
 
 mod answer;
 mod exchange;
@@ -8,6 +12,7 @@ mod lookup;
 mod resolv_conf;
 mod search;
 mod servers;
+mod socket;
 pub(crate) mod spec;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};

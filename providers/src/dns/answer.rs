@@ -1,9 +1,15 @@
 //! Interprets a DNS response for the queried name. Records for other names are ignored: a server that adds them is
 //! either broken or attempting cache poisoning (RFC 2181, 5.4.1).
+//!
+//! hickory's `Resolver` returns such records and caps TTLs (`hickory_alone_returns_unrelated_records_and_caps_ttls` in
+//! `servers/tests.rs`). It follows CNAME chains in the same layer, so that is done here as well.
 
-use hickory_resolver::proto::{
-    op::{Message, ResponseCode},
-    rr::{Name, RData, Record, RecordType},
+use hickory_resolver::{
+    net::{DnsError, NetError},
+    proto::{
+        op::{DnsResponse, Message, ResponseCode},
+        rr::{Name, RData, Record, RecordType},
+    },
 };
 
 /// Maximum length of a CNAME chain that is followed.
@@ -11,6 +17,9 @@ pub(crate) const MAX_ALIASES: usize = 8;
 
 /// Maximum TTL (RFC 2181, 8). Larger values have the highest bit set and are treated as 0.
 const MAX_TTL: u32 = i32::MAX.cast_unsigned();
+
+/// The error message for a lame response.
+const LAME: &str = "lame response";
 
 /// The data of a DNS record, with its TTL in seconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,8 +62,34 @@ pub(crate) enum Verdict {
     Refusal(ResponseCode),
 }
 
+/// Fails for a lame response: one that has no answer and does not prove that there is none. This check must run before
+/// hickory reduces every empty response to the same error.
+pub(crate) fn reject_lame(response: DnsResponse) -> Result<DnsResponse, NetError> {
+    let is_empty = response.response_code == ResponseCode::NoError && response.answers.is_empty();
+    if is_empty && !response.truncation && !proves_absence(&response) {
+        return Err(NetError::Message(LAME));
+    }
+    Ok(response)
+}
+
+/// Classifies hickory's result of a query for records of type `kind` at `name`. Fails if there was no valid response.
+pub(crate) fn classify(
+    result: Result<DnsResponse, NetError>,
+    name: &Name,
+    kind: RecordType,
+) -> Result<Verdict, NetError> {
+    match result {
+        Ok(response) => Ok(weigh(&response, name, kind)),
+        Err(NetError::Dns(DnsError::ResponseCode(code))) => Ok(Verdict::Refusal(code)),
+        Err(NetError::Message(LAME)) => Ok(Verdict::Empty),
+        Err(error) if error.is_nx_domain() => Ok(Verdict::Answer(Answer::Absent(Absence::Name))),
+        Err(error) if error.is_no_records_found() => Ok(Verdict::Answer(Answer::Absent(Absence::Records))),
+        Err(error) => Err(error),
+    }
+}
+
 /// Classifies the response to a query for records of type `kind` at `name`.
-pub(crate) fn weigh(message: &Message, name: &Name, kind: RecordType) -> Verdict {
+fn weigh(message: &Message, name: &Name, kind: RecordType) -> Verdict {
     let code = message.metadata.response_code;
     if code == ResponseCode::NXDomain {
         return Verdict::Answer(Answer::Absent(Absence::Name));
@@ -69,15 +104,19 @@ pub(crate) fn weigh(message: &Message, name: &Name, kind: RecordType) -> Verdict
     if !records.is_empty() {
         return Verdict::Answer(Answer::Records(records));
     }
-    let is_proof = |record: &Record| record.record_type() == RecordType::SOA;
-    let knows = message.metadata.authoritative || message.metadata.recursion_available;
     if end.data != *name {
         Verdict::Answer(Answer::Alias(end))
-    } else if knows || message.authorities.iter().any(is_proof) {
+    } else if proves_absence(message) {
         Verdict::Answer(Answer::Absent(Absence::Records))
     } else {
         Verdict::Empty
     }
+}
+
+/// Returns true if the lack of records in a response means that none exist (RFC 2308).
+fn proves_absence(message: &Message) -> bool {
+    let has_soa = message.authorities.iter().any(|record| record.record_type() == RecordType::SOA);
+    has_soa || message.metadata.authoritative || message.metadata.recursion_available
 }
 
 /// Follows the CNAME chain in a response from `name` to its end. A loop is cut off after [`MAX_ALIASES`] steps.

@@ -1,29 +1,46 @@
-//! Sends one DNS query to one name server and reads the response.
+//! Sends one DNS query to one name server through hickory's resolver.
+//!
+//! hickory's [`NameServerPool`] builds the query, with EDNS if requested, retransmits it over UDP, validates the
+//! response, and repeats the query over TCP if the response is truncated. The pool is the layer below hickory's
+//! `Resolver` and its cache, so every poll reaches the name server. Each query has its own pool, because a shared pool
+//! would merge a plain query with an EDNS query in flight. The pool's tasks and sockets end when the query is dropped.
+//!
+//! [`Connector`] preserves two facts that the pool discards. `servers/tests.rs` shows each loss:
+//!
+//! - The flags of an empty response, without which a lame server appears to confirm that there are no records
+//!   (`hickory_alone_stops_at_the_first_bad_server`).
+//! - The cause of an I/O error, such as a refused connection (`hickory_alone_loses_the_cause_of_a_failure`).
 
-use std::{io, net::SocketAddr};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use async_trait::async_trait;
-use hickory_resolver::proto::{
-    op::{Edns, Message, MessageType, Query, ResponseCode},
-    rr::{Name, RecordType},
+use futures_util::{FutureExt, StreamExt, TryFutureExt, future::BoxFuture, stream::BoxStream};
+use hickory_resolver::{
+    ConnectionProvider, NameServerPool, PoolContext, TlsConfig,
+    config::{ConnectionConfig, NameServerConfig, ProtocolConfig, ResolverOpts},
+    net::{
+        NetError,
+        xfer::{DnsExchange, DnsHandle, FirstAnswer},
+    },
+    proto::op::{DnsRequest, DnsRequestOptions, DnsResponse, Query},
 };
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpStream, UdpSocket},
-};
 
-/// The UDP payload size advertised with EDNS, chosen to avoid IP fragmentation (DNS flag day 2020).
-const MAX_DATAGRAM: u16 = 1232;
+use super::{answer::reject_lame, socket::Sockets};
 
-/// Size of the UDP receive buffer. A server may send more than the advertised payload size.
-const BUFFER: usize = 4096;
+/// hickory's timeout for a query. It is longer than the failover's deadline, which drops the query first.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The transport protocol of a DNS query.
+/// The transport protocol that a DNS query uses first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Transport {
-    /// A UDP datagram.
+    /// UDP, followed by TCP if the response is truncated.
     Udp,
-    /// A TCP stream, which can carry responses too large for a datagram.
+    /// TCP only.
     Tcp,
 }
 
@@ -36,60 +53,26 @@ pub(crate) enum Extension {
     Plain,
 }
 
-/// An encoded DNS query, with the id and question that its response must echo.
-pub(crate) struct Question {
-    id: u16,
-    query: Query,
-    /// The encoded message.
-    pub(crate) bytes: Vec<u8>,
+/// Builds the request for `query`, with a random id.
+pub(crate) fn request(query: &Query, extension: Extension) -> DnsRequest {
+    let mut options = DnsRequestOptions::default();
+    options.use_edns = extension == Extension::Edns;
+    DnsRequest::from_query(query.clone(), options)
 }
 
-impl Question {
-    /// Builds a query with a random id. Fails if the name is too long to encode.
-    pub(crate) fn new(name: &Name, kind: RecordType, extension: Extension) -> io::Result<Self> {
-        let query = Query::query(name.clone(), kind);
-        let mut message = Message::query();
-        message.metadata.recursion_desired = true;
-        message.add_query(query.clone());
-        if extension == Extension::Edns {
-            let mut edns = Edns::new();
-            edns.set_max_payload(MAX_DATAGRAM);
-            message.set_edns(edns);
-        }
-        let bytes = message.to_vec().map_err(io::Error::other)?;
-        Ok(Self { id: message.metadata.id, query, bytes })
-    }
-
-    /// Decodes `bytes` if they are a response to this query, with the same id and question. An error response may omit
-    /// the question, as happens when the server cannot parse it.
-    pub(crate) fn read(&self, bytes: &[u8]) -> Option<Message> {
-        // Check the id first, to avoid decoding unrelated packets.
-        (*bytes.first_chunk::<2>()? == self.id.to_be_bytes()).then_some(())?;
-        let message = Message::from_vec(bytes).ok()?;
-        let metadata = &message.metadata;
-        let is_refusal = !matches!(metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain);
-        let repeats = match message.queries.as_slice() {
-            [query] => *query == self.query,
-            [] => is_refusal,
-            _ => false,
-        };
-        (metadata.message_type == MessageType::Response && repeats).then_some(message)
-    }
-}
-
-/// An abstraction of the network over which name servers are queried.
+/// The network over which name servers are queried. The fuzz target replaces it.
 #[async_trait]
 pub(crate) trait Network: Send + Sync {
-    /// Sends a query and waits for its response, without a timeout.
+    /// Sends a request and waits for its response. As in hickory, error codes and negative answers are errors.
     async fn exchange(
         &self,
         server: SocketAddr,
         transport: Transport,
-        question: &Question,
-    ) -> io::Result<Message>;
+        request: DnsRequest,
+    ) -> Result<DnsResponse, NetError>;
 }
 
-/// The real network, reached through the host's sockets.
+/// The real network, reached through hickory and the host's sockets.
 pub(crate) struct Host;
 
 #[async_trait]
@@ -98,78 +81,82 @@ impl Network for Host {
         &self,
         server: SocketAddr,
         transport: Transport,
-        question: &Question,
-    ) -> io::Result<Message> {
-        match transport {
-            Transport::Udp => exchange_datagrams(server, question).await,
-            Transport::Tcp => exchange_on_stream(server, question).await,
-        }
+        request: DnsRequest,
+    ) -> Result<DnsResponse, NetError> {
+        let mut config = match transport {
+            Transport::Udp => NameServerConfig::udp_and_tcp(server.ip()),
+            Transport::Tcp => NameServerConfig::tcp(server.ip()),
+        };
+        config.connections.iter_mut().for_each(|connection| connection.port = server.port());
+        let mut options = ResolverOpts::default();
+        options.timeout = TIMEOUT;
+        // hickory would pick any port above 1023, including one that the agent or its server is about to bind.
+        options.os_port_selection = true;
+        let context = Arc::new(PoolContext::new(options, TlsConfig::new()?));
+        let connector = Connector { sockets: Sockets::new(server), transport };
+        NameServerPool::from_config([config], context, connector).send(request).first_answer().await
     }
 }
 
-/// Sends a query over UDP from a new port. The socket is connected, so that datagrams from other servers are dropped
-/// and a closed port is detected immediately.
-async fn exchange_datagrams(server: SocketAddr, question: &Question) -> io::Result<Message> {
-    let any: SocketAddr = match server {
-        SocketAddr::V4(_) => ([0, 0, 0, 0], 0).into(),
-        SocketAddr::V6(_) => ([0_u16; 8], 0).into(),
-    };
-    let socket = UdpSocket::bind(any).await?;
-    socket.connect(server).await?;
-    socket.send(&question.bytes).await?;
-    let mut buffer = [0; BUFFER];
-    loop {
-        let length = socket.recv(&mut buffer).await?;
-        if let Some(message) = question.read(&buffer[..length]) {
-            return Ok(message);
-        }
+/// Opens hickory's standard connections, and turns what the pool would discard into errors that it passes on.
+#[derive(Clone)]
+struct Connector {
+    sockets: Sockets,
+    transport: Transport,
+}
+
+impl ConnectionProvider for Connector {
+    type Conn = Connection;
+    type FutureConn = BoxFuture<'static, Result<Connection, NetError>>;
+    type RuntimeProvider = Sockets;
+
+    fn new_connection(
+        &self,
+        ip: IpAddr,
+        config: &ConnectionConfig,
+        context: &PoolContext,
+    ) -> Result<Self::FutureConn, NetError> {
+        let follows_truncation = self.transport == Transport::Udp && config.protocol == ProtocolConfig::Tcp;
+        let connecting = self.sockets.new_connection(ip, config, context)?;
+        let connecting = connecting.map_ok(move |exchange| Connection { exchange, follows_truncation });
+        Ok(connecting.map_err(move |error| keep_cause(error, follows_truncation)).boxed())
+    }
+
+    fn runtime_provider(&self) -> &Sockets {
+        &self.sockets
     }
 }
 
-async fn exchange_on_stream(server: SocketAddr, question: &Question) -> io::Result<Message> {
-    let mut stream = TcpStream::connect(server).await?;
-    let length = u16::try_from(question.bytes.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes(), question.bytes.as_slice()].concat()).await?;
-    let length = stream.read_u16().await?;
-    let mut bytes = vec![0; length.into()];
-    stream.read_exact(&mut bytes).await?;
-    let stray = || io::Error::new(io::ErrorKind::InvalidData, "the response does not match the query");
-    question.read(&bytes).ok_or_else(stray)
+/// A hickory connection whose lame responses and I/O errors reach the caller.
+#[derive(Clone)]
+struct Connection {
+    exchange: DnsExchange<Sockets>,
+    /// Whether this is the TCP connection that follows a truncated UDP response.
+    follows_truncation: bool,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+impl DnsHandle for Connection {
+    type Response = BoxStream<'static, Result<DnsResponse, NetError>>;
+    type Runtime = Sockets;
 
-    fn question() -> Question {
-        Question::new(&Name::from_ascii("a.test.").unwrap(), RecordType::A, Extension::Edns).unwrap()
+    fn send(&self, request: DnsRequest) -> Self::Response {
+        let follows_truncation = self.follows_truncation;
+        let check = move |result: Result<_, _>| {
+            reject_lame(result.map_err(|error| keep_cause(error, follows_truncation))?)
+        };
+        self.exchange.send(request).map(check).boxed()
     }
+}
 
-    /// Builds a response to `question` with this response code, then applies `change` to it.
-    fn answer(question: &Question, code: ResponseCode, change: fn(&mut Message)) -> Vec<u8> {
-        let mut message = Message::from_vec(&question.bytes).unwrap();
-        message.metadata.message_type = MessageType::Response;
-        message.metadata.response_code = code;
-        change(&mut message);
-        message.to_vec().unwrap()
-    }
-
-    #[test]
-    fn an_answer_repeats_id_and_question() {
-        let question = question();
-        let reads = |code, change| question.read(&answer(&question, code, change)).is_some();
-        assert!(reads(ResponseCode::NoError, |_| ()));
-        assert!(reads(ResponseCode::NoError, |m| {
-            m.queries[0].set_name(Name::from_ascii("A.TEST.").unwrap());
-        }));
-        assert!(!reads(ResponseCode::NoError, |m| m.metadata.id ^= 1));
-        assert!(!reads(ResponseCode::NoError, |m| m.metadata.message_type = MessageType::Query));
-        assert!(!reads(ResponseCode::NoError, |m| {
-            m.queries[0].set_query_type(RecordType::AAAA);
-        }));
-        assert!(!reads(ResponseCode::NoError, |m| m.queries.clear()));
-        assert!(!reads(ResponseCode::NXDomain, |m| m.queries.clear()));
-        assert!(reads(ResponseCode::Refused, |m| m.queries.clear()), "unbound refuses so");
-        assert!(question.read(&question.bytes[..11]).is_none() && question.read(&[]).is_none());
-    }
+/// Turns an I/O error, which the pool would replace with "no connections available", into a phrase that follows the
+/// server's address in an error message.
+fn keep_cause(error: NetError, follows_truncation: bool) -> NetError {
+    let NetError::Io(cause) = error else { return error };
+    NetError::Msg(if follows_truncation {
+        format!("sent a truncated response and the TCP retry failed ({})", cause.kind())
+    } else if cause.kind() == io::ErrorKind::ConnectionRefused {
+        "is not a name server: the port is closed".to_owned()
+    } else {
+        format!("cannot be queried: {cause}")
+    })
 }

@@ -12,12 +12,20 @@ use std::{
 };
 
 use async_trait::async_trait;
-use hickory_resolver::proto::{op::Message, rr::Name};
+use hickory_resolver::{
+    net::{DnsError, NetError},
+    proto::{
+        op::{DnsRequest, DnsResponse},
+        rr::Name,
+    },
+};
 
 use super::{
-    exchange::{Network, Question, Transport},
+    answer::reject_lame,
+    exchange::{Network, Transport},
     look_up, seeds_of,
     servers::{PACE, Servers},
+    socket::normalize,
     spec::Query,
 };
 use crate::discovery::{DiscoverError, Seeds};
@@ -62,7 +70,7 @@ pub(crate) fn ask(asked: Asked, data: &[u8]) -> Result<Seeds, DiscoverError> {
 }
 
 /// Builds the DNS response to `query` from fuzzer input: the flags, the record counts of the three sections, and the
-/// records. Returns `None` if the input is too short.
+/// records. The reserved Z flag omits the question. Returns `None` if the input is too short.
 fn reply(query: &[u8], answer: &[u8]) -> Option<Vec<u8>> {
     let (flags, rest) = answer.split_first_chunk::<2>()?;
     let (counts, records) = rest.split_first_chunk::<3>()?;
@@ -70,17 +78,26 @@ fn reply(query: &[u8], answer: &[u8]) -> Option<Vec<u8>> {
     let end = question.iter().position(|byte| *byte == 0)? + 5;
     let [answers, authorities, additionals] = *counts;
     let head = [query.first_chunk::<2>()?.as_slice(), flags].concat();
-    let head = [&head[..], &[0, 1, 0, answers, 0, authorities, 0, additionals]].concat();
-    Some([&head[..], question.get(..end)?, records].concat())
+    let questions = u8::from(flags[1] & 0x40 == 0);
+    let head = [&head[..], &[0, questions, 0, answers, 0, authorities, 0, additionals]].concat();
+    Some([&head[..], question.get(..end * usize::from(questions))?, records].concat())
 }
 
 #[async_trait]
 impl Network for Answers {
-    /// Returns the next response, or an error if there is none. Staying unresponsive instead would cost a timeout per
-    /// query.
-    async fn exchange(&self, _: SocketAddr, _: Transport, question: &Question) -> io::Result<Message> {
+    /// Passes the next response through the same steps as on the real network. Returns an error if there is none,
+    /// because staying unresponsive would cost a timeout per query.
+    async fn exchange(
+        &self,
+        _: SocketAddr,
+        _: Transport,
+        request: DnsRequest,
+    ) -> Result<DnsResponse, NetError> {
+        let query = request.to_vec()?;
         let number = self.sent.fetch_add(1, Ordering::Relaxed);
-        let bytes = self.answers.get(number).and_then(|answer| reply(&question.bytes, answer));
-        bytes.and_then(|bytes| question.read(&bytes)).ok_or_else(|| io::ErrorKind::ConnectionReset.into())
+        let bytes = self.answers.get(number).and_then(|answer| reply(&query, answer));
+        let bytes = bytes.ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionReset))?;
+        let response = DnsResponse::from_buffer(normalize(bytes, &query, request.max_payload().into()))?;
+        Ok(DnsError::from_response(reject_lame(response)?)?)
     }
 }

@@ -1,12 +1,16 @@
-//! Parses `/etc/resolv.conf` as the C library does (resolv.conf(5)), to get the ordered name servers and the search
-//! list.
+//! Reads the name servers and the search list from `/etc/resolv.conf`, with the C library's limits (resolv.conf(5)).
+//!
+//! The parser is hickory's `resolv-conf` crate. hickory's wrapper around it is not used, because it drops IPv6 zones
+//! and `use-vc`, and fails if no name server is listed; the tests below require all three. The parser rejects zones
+//! such as `br-lan`, so they are converted to numbers first (`the_parser_alone_rejects_common_interface_names`).
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6},
+    net::{Ipv4Addr, SocketAddr, SocketAddrV6},
 };
 
 use hickory_resolver::proto::rr::Name;
+use resolv_conf::{Config, ScopedIp};
 
 use super::exchange::Transport;
 use crate::text;
@@ -58,43 +62,37 @@ impl ResolvConf {
 
     /// Parses the text of the file.
     fn parse(text: &str) -> Self {
-        let mut conf = Self { servers: Vec::new(), search: Vec::new(), ndots: 1, transport: Transport::Udp };
-        for line in text.lines() {
-            let mut words = line.split_whitespace();
-            match words.next() {
-                Some("nameserver") => conf.servers.extend(words.next().and_then(server)),
-                // If there are several such lines, the last one wins.
-                Some("search" | "domain") => {
-                    conf.search = words.filter_map(domain).take(MAX_SEARCH).collect();
-                }
-                Some("options") => words.for_each(|option| conf.set(option)),
-                _ => {}
-            }
+        let text = text.lines().map(with_numeric_zone).collect::<Vec<_>>().join("\n");
+        let (config, _invalid_lines) = Config::parse_with_errors(text.as_bytes());
+        let mut servers: Vec<_> = config.nameservers.iter().filter_map(server).take(MAX_SERVERS).collect();
+        if servers.is_empty() {
+            servers.push(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), DNS_PORT));
         }
-        conf.servers.truncate(MAX_SERVERS);
-        if conf.servers.is_empty() {
-            conf.servers.push(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), DNS_PORT));
-        }
-        conf
-    }
-
-    fn set(&mut self, option: &str) {
-        if option == "use-vc" {
-            self.transport = Transport::Tcp;
-        }
-        if let Some(ndots) = option.strip_prefix("ndots:").and_then(|text| text.parse::<u8>().ok()) {
-            self.ndots = ndots.min(MAX_NDOTS);
+        let search = config.get_last_search_or_domain().filter_map(|text| domain(text));
+        Self {
+            servers,
+            search: search.take(MAX_SEARCH).collect(),
+            ndots: u8::try_from(config.ndots).map_or(MAX_NDOTS, |ndots| ndots.min(MAX_NDOTS)),
+            transport: if config.use_vc { Transport::Tcp } else { Transport::Udp },
         }
     }
 }
 
-/// Parses a name server address, which may have an IPv6 zone suffix: `fe80::53%eth0`, `fe80::53%2`.
-fn server(text: &str) -> Option<SocketAddr> {
-    let Some((ip, zone)) = text.split_once('%') else {
-        let ip: IpAddr = text.parse().ok()?;
-        return Some(SocketAddr::new(ip, DNS_PORT));
+/// Replaces the interface name in a line such as `nameserver fe80::53%eth0` with the interface's index.
+fn with_numeric_zone(line: &str) -> String {
+    let numeric = || {
+        let (address, rest) = line.split_once('%').filter(|_| line.trim_start().starts_with("nameserver"))?;
+        Some(format!("{address}%{}", zone_index(rest.split_whitespace().next()?)?))
     };
-    Some(SocketAddrV6::new(ip.parse().ok()?, DNS_PORT, 0, zone_index(zone)?).into())
+    numeric().unwrap_or_else(|| line.to_owned())
+}
+
+/// Returns the socket address of a name server, or `None` if its zone is an unknown interface.
+fn server(ip: &ScopedIp) -> Option<SocketAddr> {
+    match ip {
+        ScopedIp::V6(ip, Some(zone)) => Some(SocketAddrV6::new(*ip, DNS_PORT, 0, zone.parse().ok()?).into()),
+        ScopedIp::V4(_) | ScopedIp::V6(_, None) => Some(SocketAddr::new(ip.into(), DNS_PORT)),
+    }
 }
 
 /// Returns the index of the interface that a zone names. As in the C library, a name takes precedence over a number.
@@ -142,6 +140,13 @@ mod tests {
         assert_eq!(servers("nameserver fe80::53%lo"), ["[fe80::53%1]:53"]);
         for none in ["fe80::53%no-such-link", "fe80::53%../../etc", "10.0.0.1%lo"] {
             assert_eq!(servers(&format!("nameserver {none}")), ["127.0.0.1:53"], "{none}");
+        }
+    }
+
+    #[test]
+    fn the_parser_alone_rejects_common_interface_names() {
+        for zone in ["br-lan", "eth0.100"] {
+            assert!(Config::parse(format!("nameserver fe80::53%{zone}")).is_err(), "{zone}");
         }
     }
 

@@ -1,4 +1,6 @@
 //! Expands a name with the DNS search list, in the same order as the C library (resolv.conf(5), `search` and `ndots`).
+//!
+//! hickory applies a search list only inside its `Resolver`, which has no usable failover (see `servers.rs`).
 
 use hickory_resolver::proto::rr::Name;
 

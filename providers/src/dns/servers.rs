@@ -1,9 +1,15 @@
 //! Queries a list of name servers with failover. As in the C library, servers are tried in order, moving on after an
 //! error or an empty response. If a server is slow, the next one is queried in parallel instead of after a timeout.
+//!
+//! hickory has failover of its own, but it is not enough. `servers/tests.rs` shows each case:
+//!
+//! - It gives up at the first SERVFAIL, REFUSED or lame response (`hickory_alone_stops_at_the_first_bad_server`).
+//! - Querying in order, it spends its whole timeout on a silent server. Querying in parallel, it lets a later server's
+//!   NXDOMAIN override the first server's records (`hickory_alone_needs_a_prompt_first_server`).
+//! - It never retries without EDNS (`hickory_alone_misses_answers_of_a_single_server`).
+//! - Its errors do not name the server (`hickory_alone_loses_the_cause_of_a_failure`).
 
 use std::{
-    collections::BTreeMap,
-    io,
     net::SocketAddr,
     pin::pin,
     sync::{
@@ -14,15 +20,18 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use hickory_resolver::proto::{
-    op::{Message, ResponseCode},
-    rr::{Name, RecordType},
+use hickory_resolver::{
+    net::NetError,
+    proto::{
+        op::{Query, ResponseCode},
+        rr::{Name, RecordType},
+    },
 };
 use tokio::time::{sleep, timeout};
 
 use super::{
-    answer::{Absence, Answer, Verdict, weigh},
-    exchange::{Extension, Network, Question, Transport},
+    answer::{Absence, Answer, Verdict, classify},
+    exchange::{Extension, Network, Transport, request},
     resolv_conf::DNS_PORT,
 };
 
@@ -34,13 +43,11 @@ pub(crate) const PACE: Pace = Pace {
     question: Duration::from_secs(5),
 };
 
-/// Number of attempts per server, because a packet may be lost or a server may fail once (resolv.conf(5), `attempts`).
-const ROUNDS: usize = 2;
-
 /// The timeouts for one DNS query.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pace {
-    /// How long to wait for a server before also querying the next one. The first may still reply.
+    /// How long to wait for a server before also querying it without EDNS, and querying the next one. The first
+    /// query may still be answered.
     pub(crate) patience: Duration,
     /// How long to hold a negative answer, measured from the start of the query, while name servers earlier in the list
     /// have not replied. They may still return records.
@@ -49,7 +56,8 @@ pub(crate) struct Pace {
     pub(crate) question: Duration,
 }
 
-/// The name servers for one poll, with what has been learnt about their behaviour.
+/// The name servers for one poll, with what has been learnt about their behaviour. Without that, every SRV target
+/// would wait again for a server that is silent or ignores EDNS.
 pub(crate) struct Servers {
     network: Arc<dyn Network>,
     transport: Transport,
@@ -66,28 +74,8 @@ struct Server {
     is_silent: AtomicBool,
 }
 
-/// The result of sending one query to one server.
-struct Asked {
-    /// The server's index in the order used for this query.
-    position: usize,
-    /// The server's classified response, or an error message.
-    outcome: Result<Verdict, String>,
-}
-
-/// The progress of one query across all name servers.
-///
-/// Servers are identified by their index in the order used for this query.
-#[derive(Default)]
-struct Course {
-    /// The earliest server in the order that gave a negative answer, and the kind of that answer.
-    absent: Option<(usize, Absence)>,
-    /// Set once any server has returned an empty, inconclusive response.
-    any_empty: bool,
-    /// The latest error message for each server.
-    complaints: BTreeMap<usize, String>,
-    /// The servers with outstanding requests, listed once per request.
-    awaited: Vec<usize>,
-}
+/// One server's classified response, or the reason why there is none.
+type Outcome = Result<Verdict, NetError>;
 
 impl Servers {
     /// Creates the server list, with no history for any server.
@@ -112,156 +100,106 @@ impl Servers {
     pub(crate) async fn ask(&self, name: &Name, kind: RecordType) -> Result<Answer, String> {
         let mut order: Vec<&Server> = self.servers.iter().collect();
         order.sort_by_key(|server| server.is_silent.load(Ordering::Relaxed));
-        let mut course = Course::default();
-        let race = self.race(&order, name, kind, &mut course);
-        let in_time = timeout(self.pace.question, race).await.ok().flatten();
-        if let Some(answer) = in_time.or_else(|| course.answer()) {
+        let query = Query::query(name.clone(), kind);
+        let mut outcomes = vec![None; order.len()];
+        let in_time = timeout(self.pace.question, self.race(&order, &query, &mut outcomes)).await;
+        if let Some(answer) = in_time.ok().flatten() {
             return Ok(answer);
         }
-        let said = order.iter().enumerate().map(|(position, server)| {
-            let complaint = course.complaints.get(&position).map_or("did not respond", String::as_str);
-            format!("{} {complaint}", shown(server.addr))
-        });
-        Err(format!("no name server answers for {name}: {}", said.collect::<Vec<_>>().join(", ")))
+        if let Some((_, absence)) = first_negative(&outcomes) {
+            return Ok(Answer::Absent(absence));
+        }
+        // Empty responses count as a negative answer only if every server gave one.
+        if !order.is_empty() && outcomes.iter().all(|outcome| matches!(outcome, Some(Ok(Verdict::Empty)))) {
+            return Ok(Answer::Absent(Absence::Records));
+        }
+        let failures = order.iter().zip(outcomes);
+        let failures =
+            failures.map(|(server, outcome)| format!("{} {}", shown(server.addr), complaint(outcome)));
+        Err(format!("no name server answers for {name}: {}", failures.collect::<Vec<_>>().join(", ")))
     }
 
-    /// Queries the servers in order, with overlapping requests. Returns `None` if no server has records.
+    /// Queries the servers in order, with overlapping requests, until one returns records. Every other result is stored
+    /// in `outcomes`, at the server's index in `order`.
     async fn race(
         &self,
         order: &[&Server],
-        name: &Name,
-        kind: RecordType,
-        course: &mut Course,
+        query: &Query,
+        outcomes: &mut [Option<Outcome>],
     ) -> Option<Answer> {
-        let turns = (0..ROUNDS).flat_map(|round| (0..order.len()).map(move |position| (round, position)));
-        let mut turns = turns.fuse();
-        let mut under_way = FuturesUnordered::new();
-        let mut respect = pin!(sleep(self.pace.respect));
-        while !course.is_settled() {
-            // Do not query servers that come after one that gave a negative answer.
-            let next = turns.find(|(_, position)| course.absent.is_none_or(|(first, _)| *position < first));
-            if let Some((round, position)) = next {
-                course.awaited.push(position);
-                under_way.push(self.ask_one(order[position], position, round, name, kind));
-            }
-            let is_last = next.is_none();
-            if is_last && under_way.is_empty() {
-                break;
-            }
-            tokio::select! {
-                Some(asked) = under_way.next() => {
-                    order[asked.position].is_silent.store(false, Ordering::Relaxed);
-                    if let Some(answer) = course.note(asked) {
-                        return Some(answer);
-                    }
-                }
-                () = sleep(self.pace.patience), if !is_last => {
-                    course.awaited.iter().for_each(|position| order[*position].is_silent.store(true, Ordering::Relaxed));
-                }
-                () = &mut respect, if course.absent.is_some() => break,
-            }
-        }
-        None
-    }
-
-    async fn ask_one(
-        &self,
-        server: &Server,
-        position: usize,
-        round: usize,
-        name: &Name,
-        kind: RecordType,
-    ) -> Asked {
-        let outcome = self.exchange(server, round, name, kind).await;
-        Asked { position, outcome: outcome.map(|message| weigh(&message, name, kind)) }
-    }
-
-    /// Queries one server. Uses EDNS in the first round, and falls back to a plain query if the server rejects or
-    /// ignores that. Retries over TCP if the response is truncated.
-    async fn exchange(
-        &self,
-        server: &Server,
-        round: usize,
-        name: &Name,
-        kind: RecordType,
-    ) -> Result<Message, String> {
-        let Server { addr, is_plain, .. } = server;
-        let ask = async |transport, extension| {
-            self.network.exchange(*addr, transport, &Question::new(name, kind, extension)?).await
-        };
-        let knows_plain_only = is_plain.load(Ordering::Relaxed);
-        let mut extension = if round == 0 && !knows_plain_only { Extension::Edns } else { Extension::Plain };
-        let mut message = ask(self.transport, extension).await.map_err(|e| complaint(&e))?;
-        if extension == Extension::Edns && is_lost_on(&message) {
-            extension = Extension::Plain;
-            message = ask(self.transport, extension).await.map_err(|e| complaint(&e))?;
-        }
-        if extension == Extension::Plain && !is_lost_on(&message) {
-            is_plain.store(true, Ordering::Relaxed);
-        }
-        if message.metadata.truncation && self.transport == Transport::Udp {
-            let whole = ask(Transport::Tcp, extension).await;
-            return whole.map_err(|e| format!("sent a truncated response and the TCP retry failed ({e})"));
-        }
-        Ok(message)
-    }
-}
-
-impl Course {
-    /// Records one server's result, and returns its answer if that completes the query.
-    fn note(&mut self, Asked { position: server, outcome }: Asked) -> Option<Answer> {
-        if let Some(position) = self.awaited.iter().position(|awaited| *awaited == server) {
-            self.awaited.swap_remove(position);
-        }
-        let complaint = match outcome {
-            Ok(Verdict::Answer(Answer::Absent(absence))) => {
-                if self.absent.is_none_or(|(position, _)| server < position) {
-                    self.absent = Some((server, absence));
-                }
+        let mut started = 0;
+        let mut in_flight = FuturesUnordered::new();
+        let mut hold_negative = pin!(sleep(self.pace.respect));
+        loop {
+            // A negative answer is final once no earlier server can contradict it. Later servers are not queried.
+            let negative = first_negative(outcomes);
+            if negative.is_some_and(|(index, _)| outcomes[..index].iter().all(Option::is_some)) {
                 return None;
             }
-            Ok(Verdict::Answer(answer)) => return Some(answer),
-            Ok(Verdict::Empty) => {
-                self.any_empty = true;
-                "returned an empty response".to_owned()
+            let next = order.get(started).filter(|_| negative.is_none());
+            if let Some(server) = next {
+                in_flight.push(async move { (started, self.ask_one(server, query).await) });
+                started += 1;
             }
-            Ok(Verdict::Refusal(code)) => format!("returned {}", code_name(code)),
-            Err(complaint) => complaint,
-        };
-        self.complaints.insert(server, complaint);
-        None
-    }
-
-    /// Returns true if a server gave a negative answer and no earlier server can still contradict it.
-    fn is_settled(&self) -> bool {
-        self.absent.is_some_and(|(position, _)| self.awaited.iter().all(|server| *server >= position))
-    }
-
-    /// Returns the negative answer, if there is one, after no server has returned records. Empty responses count as a
-    /// negative answer only if every server gave one, rather than failing or timing out.
-    fn answer(&self) -> Option<Answer> {
-        if let Some((_, absence)) = self.absent {
-            return Some(Answer::Absent(absence));
+            tokio::select! {
+                finished = in_flight.next() => {
+                    let (index, outcome) = finished?;
+                    order[index].is_silent.store(false, Ordering::Relaxed);
+                    match outcome {
+                        Ok(Verdict::Answer(answer @ (Answer::Records(_) | Answer::Alias(_)))) => return Some(answer),
+                        outcome => outcomes[index] = Some(outcome),
+                    }
+                }
+                () = sleep(self.pace.patience), if next.is_some() => {
+                    for index in (0..started).filter(|index| outcomes[*index].is_none()) {
+                        order[index].is_silent.store(true, Ordering::Relaxed);
+                    }
+                }
+                () = &mut hold_negative, if negative.is_some() => return None,
+            }
         }
-        let only_empty = self.any_empty && self.awaited.is_empty();
-        let only_empty =
-            only_empty && self.complaints.values().all(|said| said == "returned an empty response");
-        only_empty.then_some(Answer::Absent(Absence::Records))
+    }
+
+    /// Queries one server, and queries it a second time, without EDNS, if it fails or is slow (RFC 6891, 6.2.2).
+    async fn ask_one(&self, server: &Server, query: &Query) -> Outcome {
+        let send = async |extension| {
+            let result = self.network.exchange(server.addr, self.transport, request(query, extension)).await;
+            let outcome = classify(result, query.name(), query.query_type());
+            if extension == Extension::Plain && matches!(outcome, Ok(Verdict::Answer(_))) {
+                server.is_plain.store(true, Ordering::Relaxed);
+            }
+            outcome
+        };
+        let first = if server.is_plain.load(Ordering::Relaxed) { Extension::Plain } else { Extension::Edns };
+        let mut second = pin!(send(Extension::Plain));
+        tokio::select! {
+            outcome = send(first) => if matches!(outcome, Ok(Verdict::Answer(_))) {
+                return outcome;
+            },
+            outcome = async { sleep(self.pace.patience).await; second.as_mut().await } => return outcome,
+        }
+        second.await
     }
 }
 
-/// Describes an I/O error from querying a server.
-fn complaint(error: &io::Error) -> String {
-    if error.kind() == io::ErrorKind::ConnectionRefused {
-        return "is not a name server: the port is closed".to_owned();
-    }
-    format!("cannot be queried: {error}")
+/// Returns the index of the earliest server that gave a negative answer, and the kind of that answer.
+fn first_negative(outcomes: &[Option<Outcome>]) -> Option<(usize, Absence)> {
+    outcomes.iter().enumerate().find_map(|(index, outcome)| match outcome {
+        Some(Ok(Verdict::Answer(Answer::Absent(absence)))) => Some((index, *absence)),
+        _ => None,
+    })
 }
 
-/// Returns true if the response shows that the server did not understand the query (RFC 6891, 7).
-fn is_lost_on(message: &Message) -> bool {
-    use ResponseCode::{BADSIG, BADVERS, FormErr, NotImp};
-    matches!(message.metadata.response_code, FormErr | NotImp | BADVERS | BADSIG)
+/// Describes how a server failed, as a phrase that follows its address.
+fn complaint(outcome: Option<Outcome>) -> String {
+    match outcome {
+        None | Some(Err(NetError::Timeout)) => "did not respond".to_owned(),
+        Some(Ok(Verdict::Refusal(code))) => format!("returned {}", code_name(code)),
+        Some(Ok(Verdict::Empty | Verdict::Answer(_))) => "returned an empty response".to_owned(),
+        Some(Err(NetError::Proto(error))) => format!("sent an invalid response: {error}"),
+        Some(Err(NetError::Msg(phrase))) => phrase,
+        Some(Err(error)) => format!("cannot be queried: {error}"),
+    }
 }
 
 /// Returns the conventional name of a DNS response code, as name servers and their tools print it.
@@ -272,6 +210,8 @@ fn code_name(code: ResponseCode) -> String {
         ResponseCode::ServFail => "SERVFAIL".to_owned(),
         ResponseCode::NotImp => "NOTIMP".to_owned(),
         ResponseCode::Refused => "REFUSED".to_owned(),
+        // BADSIG has the same number, but applies only to signed queries.
+        ResponseCode::BADSIG => "BADVERS".to_owned(),
         other => format!("{other:?}").to_uppercase(),
     }
 }
@@ -281,5 +221,7 @@ fn shown(addr: SocketAddr) -> String {
     if addr.port() == DNS_PORT { addr.ip().to_string() } else { addr.to_string() }
 }
 
+#[cfg(test)]
+mod fixture;
 #[cfg(test)]
 mod tests;

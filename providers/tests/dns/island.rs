@@ -16,9 +16,9 @@ use crate::{
 /// The setup script. It brings up loopback with BIND's addresses, adds a link that drops all packets, and bind-mounts
 /// `resolv.conf` from the directory `$0`.
 const SETUP: &str = "ip link set lo up && ip addr add 127.0.0.18 dev lo && ip addr add 127.0.0.19 dev lo \
-    && ip link add hole type veth peer name dark && ip link set dark up \
-    && ip addr add 10.255.0.1/24 dev hole && ip link set hole up \
-    && ip neigh add 10.255.0.2 lladdr 02:00:00:00:00:02 dev hole nud permanent \
+    && ip link add black-hole type veth peer name dark && ip link set dark up \
+    && ip addr add 10.255.0.1/24 dev black-hole && ip link set black-hole up \
+    && ip neigh add 10.255.0.2 lladdr 02:00:00:00:00:02 dev black-hole nud permanent \
     && mount --bind \"$0/resolv.conf\" \"$(realpath /etc/resolv.conf)\" && echo up >&2 && exec sleep infinity";
 
 /// The zone file of `svc.test`.
@@ -119,12 +119,13 @@ impl Island {
         island
     }
 
-    /// Adds a forwarding name server at `fe80::53%hole`. This namespace's interfaces do not appear in `/sys`.
+    /// Adds a forwarding name server at `fe80::53%black-hole`. This namespace's interfaces do not appear in `/sys`.
     pub(crate) fn serve_link_local(&mut self) {
-        let added = self.enter("ip").args(["addr", "add", "fe80::53/64", "dev", "hole", "nodad"]).status();
+        let added =
+            self.enter("ip").args(["addr", "add", "fe80::53/64", "dev", "black-hole", "nodad"]).status();
         assert!(added.unwrap().success());
         let config = self.dir.join("link-local.conf");
-        let interfaces = "  interface: fe80::53%hole\n  access-control: fe80::/10 allow";
+        let interfaces = "  interface: fe80::53%black-hole\n  access-control: fe80::/10 allow";
         let text = UNBOUND.replace("MODULES", "iterator").replace("INTERFACES", interfaces);
         fs::write(&config, text.replace("DIR", self.dir.to_str().unwrap())).unwrap();
         self.serve(&["unbound", "-d", "-c"], &config, "start of service");

@@ -99,7 +99,7 @@ fn a_link_local_name_server_is_reached_through_its_interface() {
     let mut island = Island::start();
     island.serve_link_local();
     for options in ["", "options use-vc\n"] {
-        island.resolv_conf(&format!("nameserver fe80::53%hole\n{options}"));
+        island.resolv_conf(&format!("nameserver fe80::53%black-hole\n{options}"));
         assert_eq!(island.c_library("m.svc.test").len(), 2, "{options}");
         assert_eq!(
             island.provider("provider=dns name=m.svc.test"),

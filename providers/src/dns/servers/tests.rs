@@ -1,130 +1,75 @@
-//! Tests failover with simulated name servers of various behaviours, alone and in combination.
+//! Tests failover against simulated name servers on loopback, alone and in combination. The `hickory_alone_` tests run
+//! hickory's own `Resolver` against the same servers. If one fails after an upgrade, our code for that case can go.
 
-use std::sync::atomic::AtomicUsize;
-
-use async_trait::async_trait;
 use futures_util::future::join_all;
-use hickory_resolver::proto::{
-    op::MessageType,
-    rr::{
-        RData, Record,
-        rdata::{A, SOA},
-    },
+use hickory_resolver::{
+    Resolver,
+    config::{NameServerConfig, ResolverConfig, ServerOrderingStrategy},
+    lookup::Lookup,
+    net::runtime::TokioRuntimeProvider,
 };
+use tokio::runtime::Handle;
 
-use super::*;
+use super::{
+    fixture::{LONG_TTL, NameServer, Play},
+    *,
+};
+use crate::dns::exchange::Host;
 
-/// The behaviour of a simulated name server.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Play {
-    Good,
-    /// Answers correctly after this many milliseconds.
-    Slow(u64),
-    /// Drops the first query, and answers correctly from then on.
-    Second,
-    Code(ResponseCode),
-    NoData,
-    /// Returns an empty response without an error, authority records or recursion.
-    Lame,
-    Silent,
-    Closed,
-    /// Truncates its UDP response, and refuses TCP connections.
-    Cut,
-    /// Truncates its UDP response, and answers in full over TCP.
-    CutUdp,
-    /// Answers plain queries correctly, but returns this code for EDNS queries.
-    EdnsCode(ResponseCode),
-    /// Answers plain queries correctly, but ignores EDNS queries.
-    EdnsSilent,
+fn name() -> Name {
+    Name::from_ascii("m.test.").unwrap()
 }
 
-struct Played {
-    plays: Vec<Play>,
-    asked: Vec<AtomicUsize>,
+/// Starts simulated servers with these behaviours, and returns a client for them.
+fn servers(plays: &[Play]) -> (Servers, Vec<NameServer>) {
+    let running: Vec<_> = plays.iter().copied().map(NameServer::start).collect();
+    (Servers::new(Arc::new(Host), Transport::Udp, PACE, running.iter().map(|server| server.addr)), running)
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "most behaviours have their turn elsewhere")]
-fn answer(question: &Question, play: Play, transport: Transport) -> Message {
-    let mut message = Message::from_vec(&question.bytes).unwrap();
-    let name = message.queries[0].name().clone();
-    let has_edns = message.edns.take().is_some();
-    message.metadata.message_type = MessageType::Response;
-    message.metadata.recursion_available = play != Play::Lame;
-    match play {
-        Play::Code(code) => message.metadata.response_code = code,
-        Play::EdnsCode(code) if has_edns => message.metadata.response_code = code,
-        Play::Cut | Play::CutUdp if transport == Transport::Udp => message.metadata.truncation = true,
-        Play::NoData => {
-            let soa = SOA::new(name.clone(), name.clone(), 1, 2, 3, 4, 5);
-            message.authorities.push(Record::from_rdata(name, 1, RData::SOA(soa)));
-        }
-        Play::Lame => {}
-        _ => {
-            message.answers.push(Record::from_rdata(name, 7, RData::A(A::new(10, 0, 0, 1))));
-        }
-    }
-    message
-}
-
-#[async_trait]
-#[expect(clippy::wildcard_enum_match_arm, reason = "most behaviours are in the answer")]
-impl Network for Played {
-    async fn exchange(
-        &self,
-        server: SocketAddr,
-        transport: Transport,
-        question: &Question,
-    ) -> io::Result<Message> {
-        let position = usize::from(server.port()) - 1;
-        let number = self.asked[position].fetch_add(1, Ordering::Relaxed);
-        let play = self.plays[position];
-        let has_edns = Message::from_vec(&question.bytes).unwrap().edns.is_some();
-        match play {
-            Play::Silent => std::future::pending().await,
-            Play::Second if number == 0 => std::future::pending().await,
-            Play::EdnsSilent if has_edns => std::future::pending().await,
-            Play::Closed => return Err(io::ErrorKind::ConnectionRefused.into()),
-            Play::Cut if transport == Transport::Tcp => {
-                return Err(io::ErrorKind::ConnectionRefused.into());
-            }
-            Play::Slow(ms) => sleep(Duration::from_millis(ms)).await,
-            _ => {}
-        }
-        Ok(answer(question, play, transport))
-    }
-}
-
-impl Played {
-    /// Returns the number of queries sent to each server.
-    fn asked(&self) -> Vec<usize> {
-        self.asked.iter().map(|asked| asked.load(Ordering::Relaxed)).collect()
-    }
-}
-
-/// Creates simulated servers with these behaviours, and timeouts five times shorter than in production.
-fn servers(plays: &[Play]) -> (Servers, Arc<Played>) {
-    let asked = plays.iter().map(|_| AtomicUsize::new(0)).collect();
-    let network = Arc::new(Played { plays: plays.to_vec(), asked });
-    let pace = Pace {
-        patience: Duration::from_millis(200),
-        respect: Duration::from_millis(600),
-        question: Duration::from_millis(1_000),
-    };
-    let addrs = (1..).take(plays.len()).map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-    (Servers::new(network.clone(), Transport::Udp, pace, addrs), network)
-}
-
+/// Returns the result of one query, and the number of queries that each server received, not counting retransmissions.
+/// Errors show each server's position instead of its port.
 async fn ask(plays: &[Play]) -> (Result<Answer, String>, Vec<usize>) {
-    let (servers, network) = servers(plays);
-    let answer = servers.ask(&Name::from_ascii("m.test.").unwrap(), RecordType::A).await;
-    (answer, network.asked())
+    let (servers, running) = servers(plays);
+    let answer = servers.ask(&name(), RecordType::A).await.map_err(|error| {
+        running.iter().zip(1..).fold(error, |error, (server, position)| {
+            error.replace(&format!("{} ", server.addr), &format!("127.0.0.1:{position} "))
+        })
+    });
+    (answer, running.iter().map(|server| server.queries().len()).collect())
+}
+
+/// Resolves the name with hickory's own `Resolver`, which queries `parallel` servers at a time, in the given order.
+async fn ask_hickory(plays: &[Play], parallel: usize) -> Result<Lookup, NetError> {
+    let (_, running) = servers(plays);
+    let configs = running.iter().map(|server| {
+        let mut config = NameServerConfig::udp_and_tcp(server.addr.ip());
+        config.connections.iter_mut().for_each(|connection| connection.port = server.addr.port());
+        config
+    });
+    let config = ResolverConfig::from_parts(None, vec![], configs.collect());
+    let mut builder = Resolver::builder_with_config(config, TokioRuntimeProvider::new());
+    let options = builder.options_mut();
+    options.server_ordering_strategy = ServerOrderingStrategy::UserProvidedOrder;
+    options.num_concurrent_reqs = parallel;
+    // Two attempts together take as long as one of our queries may.
+    (options.timeout, options.attempts) = (PACE.question / 2, 1);
+    builder.build()?.lookup(name(), RecordType::A).await
+}
+
+/// Asserts that our failover finds the records with each list of servers, and that hickory alone does not.
+async fn assert_only_ours_resolves(rows: &[&[Play]], parallel: usize) {
+    let results = rows.iter().map(async |plays| tokio::join!(ask(plays), ask_hickory(plays, parallel)));
+    for (plays, ((ours, _), hickory)) in rows.iter().zip(join_all(results).await) {
+        assert!(matches!(ours, Ok(Answer::Records(_))), "{plays:?}: {ours:?}");
+        assert!(hickory.is_err(), "{plays:?}: {hickory:?}");
+    }
 }
 
 /// Checks that the name resolves in each of these server combinations, in which the C library would also resolve it,
 /// possibly later (resolv.conf(5), multiple name servers).
 #[tokio::test]
 async fn a_good_server_is_found_behind_and_before_bad_ones() {
-    use Play::{Closed, Code, Cut, CutUdp, EdnsCode, EdnsSilent, Good, Lame, NoData, Second, Silent, Slow};
+    use Play::{Closed, Code, Cut, CutUdp, EdnsCode, EdnsSilent, Good, Lame, Lose, NoData, Silent, Slow};
     use ResponseCode::{BADVERS, FormErr, NXDomain, NotImp, Refused, ServFail};
     let fail = Code(ServFail);
     let rows: &[&[Play]] = &[
@@ -144,22 +89,25 @@ async fn a_good_server_is_found_behind_and_before_bad_ones() {
         &[Closed, Code(Refused), Good],
         &[Good, fail],
         &[Good, Code(NXDomain)],
-        &[Slow(2), fail],
-        &[Slow(2), Code(NXDomain)],
-        &[Slow(60), Code(NXDomain)],
-        &[Slow(60), NoData],
+        &[Slow(10), fail],
+        &[Slow(10), Code(NXDomain)],
+        &[Slow(300), Code(NXDomain)],
+        &[Slow(300), NoData],
         // The first server is slow enough for the next to be queried, but the second's answer must not override the
         // first's.
-        &[Slow(300), Code(NXDomain)],
-        &[Slow(300), fail],
-        &[Slow(300)],
-        &[Slow(900)],
-        &[Second],
-        &[Second, Code(NXDomain)],
+        &[Slow(1_500), Code(NXDomain)],
+        &[Slow(1_500), fail],
+        &[Slow(1_500)],
+        &[Slow(4_500)],
+        &[Lose(1)],
+        &[Lose(4)],
+        &[Lose(1), Code(NXDomain)],
         &[EdnsCode(FormErr)],
         &[EdnsCode(NotImp)],
         &[EdnsCode(BADVERS)],
+        &[EdnsCode(ServFail)],
         &[EdnsSilent],
+        &[Play::Malformed, Good],
     ];
     for (plays, (answer, asked)) in rows.iter().zip(join_all(rows.iter().map(|plays| ask(plays))).await) {
         assert!(matches!(answer, Ok(Answer::Records(_))), "{plays:?}: {answer:?}, asked {asked:?}");
@@ -172,10 +120,11 @@ async fn servers_are_asked_in_their_order_and_no_more_than_needed() {
     use ResponseCode::{FormErr, NXDomain, ServFail};
     let rows = [
         (vec![Good, Good], vec![1, 0]),
-        (vec![Code(ServFail), Good, Good], vec![1, 1, 0]),
+        (vec![Code(ServFail), Good, Good], vec![2, 1, 0]),
         (vec![Code(NXDomain), Good], vec![1, 0]),
         (vec![NoData, Good], vec![1, 0]),
-        (vec![Code(ServFail), Code(NXDomain)], vec![1, 1]),
+        (vec![Play::NoDataWithoutSoa, Good], vec![1, 0]),
+        (vec![Code(ServFail), Code(NXDomain)], vec![2, 1]),
         (vec![Code(ServFail); 2], vec![2, 2]),
         (vec![EdnsCode(FormErr)], vec![2]),
         (vec![Silent, Code(NXDomain)], vec![2, 1]),
@@ -189,12 +138,26 @@ async fn servers_are_asked_in_their_order_and_no_more_than_needed() {
 /// Checks that once the first query of a poll has found a server unresponsive, later queries do not wait for it.
 #[tokio::test]
 async fn a_silent_server_is_asked_last_from_then_on() {
-    let (servers, network) = servers(&[Play::Silent, Play::Good]);
-    let name = Name::from_ascii("m.test.").unwrap();
-    for _ in 0..20 {
-        assert!(matches!(servers.ask(&name, RecordType::A).await, Ok(Answer::Records(_))));
+    let (servers, running) = servers(&[Play::Silent, Play::Good]);
+    let names = resolve_twenty_names(&servers).await;
+    assert!(running[0].queries().iter().all(|query| query.name == names[0]), "{:?}", running[0].queries());
+    assert_eq!(running[1].queries().len(), 20);
+}
+
+/// Checks that only the first query of a poll waits for a server that ignores EDNS.
+#[tokio::test]
+async fn edns_is_not_used_again_with_a_server_that_ignores_it() {
+    let (servers, running) = servers(&[Play::EdnsSilent]);
+    resolve_twenty_names(&servers).await;
+    assert_eq!(running[0].queries().iter().filter(|query| query.has_edns).count(), 1);
+}
+
+async fn resolve_twenty_names(servers: &Servers) -> Vec<Name> {
+    let names: Vec<_> = (0..20).map(|n| Name::from_ascii(format!("m{n}.test.")).unwrap()).collect();
+    for name in &names {
+        assert!(matches!(servers.ask(name, RecordType::A).await, Ok(Answer::Records(_))));
     }
-    assert_eq!(network.asked(), [1, 20]);
+    names
 }
 
 #[tokio::test]
@@ -216,6 +179,11 @@ async fn when_nobody_has_records() {
                  127.0.0.1:3 did not respond",
             ),
         ),
+        (vec![Play::WithoutQuestion(Refused)], nobody("127.0.0.1:1 returned REFUSED")),
+        (vec![Play::WithoutQuestion(NXDomain)], nobody("127.0.0.1:1 did not respond")),
+        (vec![Play::WithoutQuestion(ResponseCode::NoError)], nobody("127.0.0.1:1 did not respond")),
+        (vec![Play::RefusalWithWrongId], nobody("127.0.0.1:1 did not respond")),
+        (vec![Play::WrongQuestion], nobody("127.0.0.1:1 did not respond")),
         (vec![Code(BADVERS)], nobody("127.0.0.1:1 returned BADVERS")),
         (
             vec![Cut],
@@ -226,4 +194,84 @@ async fn when_nobody_has_records() {
     for ((plays, outcome), (answer, asked)) in rows.into_iter().zip(asked) {
         assert_eq!(answer, outcome, "{plays:?}, asked {asked:?}");
     }
+}
+
+#[tokio::test]
+async fn a_malformed_response_is_reported_with_its_server() {
+    let error = ask(&[Play::Malformed]).await.0.unwrap_err();
+    assert!(error.contains("127.0.0.1:1 sent an invalid response: "), "{error}");
+}
+
+/// Checks that a cancelled poll leaves nothing running, whether it was waiting on UDP or on TCP.
+#[tokio::test]
+async fn a_dropped_query_leaves_no_tasks() {
+    let tasks = || Handle::current().metrics().num_alive_tasks();
+    for transport in [Transport::Udp, Transport::Tcp] {
+        let server = NameServer::start(Play::Silent);
+        let servers = Servers::new(Arc::new(Host), transport, PACE, [server.addr]);
+        let (before, name) = (tasks(), name());
+        tokio::select! {
+            answer = servers.ask(&name, RecordType::A) => panic!("{transport:?}: {answer:?}"),
+            () = until(|| !server.queries().is_empty() && tasks() > before) => {}
+        }
+        until(|| tasks() == before).await;
+        drop(server);
+        until(|| tasks() == 0).await;
+    }
+}
+
+/// Waits for `condition`, for less time than hickory takes to give up on a query.
+async fn until(condition: impl Fn() -> bool) {
+    let wait = async {
+        while !condition() {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(PACE.question, wait).await.unwrap();
+}
+
+#[tokio::test]
+async fn hickory_alone_stops_at_the_first_bad_server() {
+    use Play::{Code, Good, Lame};
+    use ResponseCode::{Refused, ServFail};
+    assert!(ask_hickory(&[Good], 1).await.is_ok());
+    assert_only_ours_resolves(&[&[Code(ServFail), Good], &[Code(Refused), Good], &[Lame, Good]], 1).await;
+}
+
+#[tokio::test]
+async fn hickory_alone_needs_a_prompt_first_server() {
+    use Play::{Code, Good, Silent, Slow};
+    tokio::join!(
+        assert_only_ours_resolves(&[&[Silent, Good]], 1),
+        assert_only_ours_resolves(&[&[Slow(1_500), Code(ResponseCode::NXDomain)]], 2),
+    );
+}
+
+#[tokio::test]
+async fn hickory_alone_misses_answers_of_a_single_server() {
+    use Play::{EdnsCode, EdnsSilent, Oversized};
+    assert_only_ours_resolves(&[&[EdnsCode(ResponseCode::FormErr)], &[EdnsSilent], &[Oversized]], 1).await;
+}
+
+/// `when_nobody_has_records` checks our messages for the same servers.
+#[tokio::test]
+async fn hickory_alone_loses_the_cause_of_a_failure() {
+    let (closed, refused, cut) = tokio::join!(
+        ask_hickory(&[Play::Closed], 1),
+        ask_hickory(&[Play::WithoutQuestion(ResponseCode::Refused)], 1),
+        ask_hickory(&[Play::Cut], 1),
+    );
+    assert!(matches!(closed, Err(NetError::Timeout)), "{closed:?}");
+    assert!(matches!(refused, Err(NetError::Timeout)), "{refused:?}");
+    assert!(matches!(cut, Err(NetError::Truncated)), "{cut:?}");
+}
+
+#[tokio::test]
+async fn hickory_alone_returns_unrelated_records_and_caps_ttls() {
+    let ((ours, _), hickory) = tokio::join!(ask(&[Play::Unrelated]), ask_hickory(&[Play::Unrelated], 1));
+    let Ok(Answer::Records(ours)) = ours else { panic!("{ours:?}") };
+    assert_eq!(ours.iter().map(|record| record.ttl).collect::<Vec<_>>(), [LONG_TTL]);
+    let hickory = hickory.unwrap();
+    assert!(hickory.answers().iter().any(|record| record.name != name()), "{hickory:?}");
+    assert!(hickory.answers().iter().all(|record| record.ttl < LONG_TTL), "{hickory:?}");
 }

@@ -1,0 +1,128 @@
+//! Provides the sockets through which hickory reaches one name server. Its default sockets fall short in four cases:
+//!
+//! - They are not connected, so a closed port looks like a timeout (`hickory_alone_loses_the_cause_of_a_failure` in
+//!   `servers/tests.rs`).
+//! - hickory discards an error response that omits the question, which is how unbound refuses a query (same test).
+//! - hickory fails on a datagram larger than the advertised size (`hickory_alone_misses_answers_of_a_single_server`).
+//! - hickory's configuration has no IPv6 zone, which a link-local name server needs
+//!   (`a_link_local_name_server_is_reached_through_its_interface` in `tests/dns/side_by_side.rs`).
+
+use std::{
+    io,
+    net::SocketAddr,
+    sync::OnceLock,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use futures_util::{FutureExt, future::BoxFuture};
+use hickory_resolver::net::runtime::{
+    DnsUdpSocket, RuntimeProvider, TokioHandle, TokioRuntimeProvider, TokioTime,
+};
+use tokio::net::UdpSocket;
+
+/// hickory's tokio runtime, with every socket connected to one name server.
+#[derive(Clone)]
+pub(crate) struct Sockets {
+    /// The server's address, including its IPv6 zone.
+    server: SocketAddr,
+    tokio: TokioRuntimeProvider,
+}
+
+impl Sockets {
+    /// Creates the socket factory for `server`.
+    pub(crate) fn new(server: SocketAddr) -> Self {
+        Self { server, tokio: TokioRuntimeProvider::new() }
+    }
+}
+
+impl RuntimeProvider for Sockets {
+    type Handle = TokioHandle;
+    type Timer = TokioTime;
+    type Udp = ConnectedSocket;
+    type Tcp = <TokioRuntimeProvider as RuntimeProvider>::Tcp;
+
+    fn create_handle(&self) -> TokioHandle {
+        self.tokio.create_handle()
+    }
+
+    fn connect_tcp(
+        &self,
+        _: SocketAddr,
+        local: Option<SocketAddr>,
+        timeout: Option<Duration>,
+    ) -> BoxFuture<'static, io::Result<Self::Tcp>> {
+        self.tokio.connect_tcp(self.server, local, timeout)
+    }
+
+    fn bind_udp(&self, local: SocketAddr, _: SocketAddr) -> BoxFuture<'static, io::Result<ConnectedSocket>> {
+        let server = self.server;
+        let connect = async move {
+            let socket = UdpSocket::bind(local).await?;
+            socket.connect(server).await?;
+            Ok(ConnectedSocket { socket, server, query: OnceLock::new() })
+        };
+        connect.boxed()
+    }
+}
+
+/// A connected UDP socket that carries one query.
+pub(crate) struct ConnectedSocket {
+    socket: UdpSocket,
+    server: SocketAddr,
+    /// The query, once it has been sent.
+    query: OnceLock<Vec<u8>>,
+}
+
+#[async_trait]
+impl DnsUdpSocket for ConnectedSocket {
+    type Time = TokioTime;
+
+    fn poll_send_to(&self, cx: &mut Context<'_>, query: &[u8], _: SocketAddr) -> Poll<io::Result<usize>> {
+        self.query.get_or_init(|| query.to_vec());
+        self.socket.poll_send(cx, query)
+    }
+
+    /// Required by the trait. hickory's client calls only [`Self::recv_from`].
+    fn poll_recv_from(
+        &self,
+        cx: &mut Context<'_>,
+        buffer: &mut [u8],
+    ) -> Poll<io::Result<(usize, SocketAddr)>> {
+        DnsUdpSocket::poll_recv_from(&self.socket, cx, buffer)
+    }
+
+    /// Receives a response. Unlike polling, tokio's `recv` also wakes up for the ICMP error from a closed port.
+    async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
+        // The extra byte reveals a datagram that does not fit.
+        let mut datagram = vec![0; buffer.len() + 1];
+        let length = self.socket.recv(&mut datagram).await?;
+        datagram.truncate(length);
+        let response = normalize(datagram, self.query.get().map_or(&[], Vec::as_slice), buffer.len());
+        let length = io::Read::read(&mut response.as_slice(), buffer)?;
+        // The kernel has checked the source. It differs from the configured address only for `nameserver 0.0.0.0`.
+        Ok((length, self.server))
+    }
+}
+
+/// Rewrites a response that hickory would reject, so that it becomes an empty response to `query` with its own id and
+/// flags. This applies to an error without a question, and to a response longer than `limit`, which is also marked as
+/// truncated.
+pub(crate) fn normalize(mut response: Vec<u8>, query: &[u8], limit: usize) -> Vec<u8> {
+    // The header starts with the id, the flags and the number of questions, two bytes each (RFC 1035, 4.1.1).
+    const ID_AND_FLAGS: usize = 4;
+    const TRUNCATED: u8 = 0x02;
+    const CODE: u8 = 0x0f;
+    const NOERROR: u8 = 0;
+    const NXDOMAIN: u8 = 3;
+    let is_oversized = response.len() > limit;
+    match response.as_mut_slice() {
+        [_, _, flags, _, ..] if is_oversized => *flags |= TRUNCATED,
+        [_, _, _, flags, 0, 0, ..] if !matches!(*flags & CODE, NOERROR | NXDOMAIN) => {}
+        _ => return response,
+    }
+    response.truncate(ID_AND_FLAGS);
+    response.extend(query.iter().skip(ID_AND_FLAGS));
+    response
+}
