@@ -25,11 +25,6 @@ const USAGE: u8 = 64;
 /// Length limit of a line in an error message, which may quote an oversized value.
 const LINE_MAX: usize = 4000;
 
-/// The global allocator, with one heap for all threads. Heap profilers see only the system allocator.
-#[cfg(not(system_heap))]
-#[global_allocator]
-static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
-
 fn main() -> ExitCode {
     let cli = match Cli::read() {
         Ok(cli) => cli,

@@ -13,13 +13,13 @@ use chronik_agent::{bootstrap::Reason, choice::Choice as _, notice::NOTICES};
 use crate::running::Agent;
 
 /// Asserts that a page has the expected content. With `UPDATE_PAGES` set, writes it first.
-fn check(page: &str, expected: &str) {
+pub(crate) fn check(page: &str, expected: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
     if env::var_os("UPDATE_PAGES").is_some() {
         fs::write(&path, expected).unwrap();
     }
     let there = fs::read_to_string(&path).unwrap_or_default();
-    assert_eq!(there, expected, "{page} differs from its table: run this test once with UPDATE_PAGES=1");
+    assert_eq!(there, expected, "{page} is out of date: run this test once with UPDATE_PAGES=1");
 }
 
 #[test]

@@ -122,16 +122,16 @@ pub(crate) fn besiege(seconds: u64, keys: Keys) -> Vec<Row> {
     let ratio = reflected as f64 / (sent.load(Ordering::Relaxed) as f64).max(1.0);
     let row = |name, measured, bound, unit| Row { name, measured, bound, unit };
     vec![
-        row("peak of resident memory of one agent", peak as f64 / 1024.0, 64.0, "MiB"),
-        row("descriptors of one agent", seen.descriptors as f64, 256.0, ""),
-        row("dials under way at one agent", seen.dials, 64.0, ""),
-        row("longest turn of the core", seen.turn, 20.0, "ms"),
-        row("answers of the API, p99", p99, 50.0, "ms"),
-        row("questions that the API did not answer", seen.unanswered as f64, 0.0, ""),
-        row("bytes at a third party for one sent", ratio, 1.0, ""),
-        row("healthy members called failed", seen.failed as f64, 0.0, ""),
-        row("agents that the watchdog ended", still as f64, 0.0, ""),
-        row("agents that do not answer afterwards", gone.len() as f64, 0.0, ""),
+        row("Peak resident memory", peak as f64 / 1024.0, 64.0, "MiB"),
+        row("File descriptors", seen.descriptors as f64, 256.0, ""),
+        row("Outgoing connections", seen.dials, 64.0, ""),
+        row("Longest event-loop iteration", seen.turn, 20.0, "ms"),
+        row("API latency, p99", p99, 50.0, "ms"),
+        row("Unanswered API requests", seen.unanswered as f64, 0.0, ""),
+        row("Amplification factor", ratio, 1.0, ""),
+        row("False failures", seen.failed as f64, 0.0, ""),
+        row("Watchdog exits", still as f64, 0.0, ""),
+        row("Unresponsive agents afterwards", gone.len() as f64, 0.0, ""),
     ]
 }
 

@@ -16,14 +16,12 @@ import os
 import signal
 import sys
 
-from agents import BeforeAdapter, ChronikAdapter, EquippedAdapter
+from agents import ChronikAdapter, EquippedAdapter
 from scenarios import Bench, log
 from serf import SerfAdapter
 
-ADAPTERS = {adapter.name: adapter for adapter in (ChronikAdapter, EquippedAdapter, BeforeAdapter, SerfAdapter)}
+ADAPTERS = {adapter.name: adapter for adapter in (ChronikAdapter, EquippedAdapter, SerfAdapter)}
 ALL = ["start", "join", "crash", "crash_host", "leave", "steady", "api", "partition", "pause", "loss", "busy"]
-# The heap is measured of a program that is built for it.
-KNOWN = ALL + ["heap"]
 
 
 def ints(text):
@@ -35,8 +33,7 @@ def options():
                                 formatter_class=argparse.RawDescriptionHelpFormatter)
     p.add_argument("--agent", required=True, choices=sorted(ADAPTERS))
     p.add_argument("--bin", help="the agent's program; from the PATH otherwise")
-    p.add_argument("--commit", help="the commit that --bin was built of, for --agent before")
-    p.add_argument("--scenarios", default=ALL, type=lambda s: s.split(","), help=",".join(KNOWN))
+    p.add_argument("--scenarios", default=ALL, type=lambda s: s.split(","), help=",".join(ALL))
     p.add_argument("--sizes", type=ints, default=[3, 10, 60], help="members, for join")
     p.add_argument("--crash-sizes", type=ints, default=[10, 60], help="members, for crash and crash_host")
     p.add_argument("--steady-sizes", type=ints, default=[10, 60], help="members, for steady")
@@ -45,7 +42,7 @@ def options():
     p.add_argument("--reps-join", type=int, default=16)
     p.add_argument("--reps-pause", type=int, default=3)
     p.add_argument("--reps-start", type=int, default=15)
-    p.add_argument("--settle", type=float, default=40, help="seconds before steady and heap")
+    p.add_argument("--settle", type=float, default=40, help="seconds before steady")
     p.add_argument("--settle-short", type=float, default=12, help="seconds before the other scenarios")
     p.add_argument("--steady-s", type=float, default=60, help="seconds of steady and of busy")
     p.add_argument("--api-s", type=float, default=5, help="seconds of api, each way")
@@ -63,8 +60,8 @@ def options():
     p.add_argument("--serf-profile", default="lan")
     opt = p.parse_args()
     for x in opt.scenarios:
-        if x not in KNOWN:
-            p.error(f"--scenarios: there is no scenario {x!r}; these there are: {', '.join(KNOWN)}")
+        if x not in ALL:
+            p.error(f"--scenarios: there is no scenario {x!r}; these there are: {', '.join(ALL)}")
     if os.geteuid():
         sys.exit("only root may make network namespaces: run this as root")
     return opt

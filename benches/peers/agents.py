@@ -136,15 +136,6 @@ class ChronikAdapter(Adapter):
         return sock, c.REQUEST, size
 
 
-class BeforeAdapter(ChronikAdapter):
-    """Ours at an earlier commit."""
-
-    name = "before"
-
-    def version(self):
-        return self.opt.commit or sys.exit("--agent before: say with --commit COMMIT what --bin was built of")
-
-
 class EquippedAdapter(ChronikAdapter):
     """Ours as in production: encrypted, scraped, and the first three drive a real etcd each. The others are observers."""
 

@@ -12,7 +12,6 @@ import time
 
 from agents import UP
 from cluster import Cluster, Watch
-from heap import profile
 from noise import Noise, machine, mmm, rnd
 
 now = time.monotonic
@@ -259,11 +258,6 @@ class Bench:
             failed, suspected = cl.log_events(marks)
         self.emit("busy", n, z, loops=loops, seconds=self.opt.steady_s, false_failed_log=len(failed),
                   suspicions_log=len(suspected))
-
-    def heap(self):
-        n = 60
-        z = self.noise()
-        self.emit("heap", n, z, bytes=profile(self.opt, n))
 
     def steady(self):
         os.sync()   # pages of a program that was just written would count as each process's own

@@ -1,9 +1,8 @@
-//! The build script: records the commit for `--version` and orders the functions of a release build.
+//! The build script: records the commit for `--version`.
 #![expect(clippy::disallowed_methods, reason = "cargo configures a build script through the environment")]
 #![expect(clippy::print_stdout, reason = "a build script instructs cargo on standard output")]
 
 mod commit;
-mod link;
 
 use std::{env, path::Path};
 
@@ -12,7 +11,6 @@ fn main() {
     let suffix = commit.map(|commit| format!(" (commit {commit})")).unwrap_or_default();
     // No CHRONIK_AGENT_ prefix: `cargo run` passes this variable to the agent, which would warn about an unknown setting.
     println!("cargo::rustc-env=VERSION_WITH_COMMIT={}{suffix}", variable("CARGO_PKG_VERSION"));
-    link::order_functions();
 }
 
 fn variable(name: &str) -> String {

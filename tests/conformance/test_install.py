@@ -47,7 +47,7 @@ def test_crates_hold_their_sources_and_licences_and_no_test_suites(crates):
             return crates["chronik-providers"] / source.removeprefix("providers/")
         return crates["chronik-agent"] / source
 
-    sources = run("git", "ls-files", "src", "providers/src", "deploy/build", "deploy/link").splitlines()
+    sources = run("git", "ls-files", "src", "providers/src", "deploy/build").splitlines()
     assert [source for source in sources if not packaged(source).is_file()] == []
     for crate in crates.values():
         for licence in ("LICENSE-MIT", "LICENSE-APACHE"):
