@@ -1,22 +1,21 @@
-//! The speed of the local API: whole member lists over one connection that stays open, and the time until a reader that
-//! waits for a change has it.
+//! Benchmarks the HTTP API: listing members over a keep-alive connection, and the wake-up latency of a blocking query.
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a measurement that cannot go on should stop where it stands, and say why"
+    reason = "a benchmark prints its results and panics on errors"
 )]
 
 #[path = "../tests/awaiting.rs"]
 mod awaiting;
 #[path = "../tests/cluster.rs"]
-#[expect(dead_code, reason = "the tests ask more of it")]
+#[expect(dead_code, reason = "shared with the tests, which use more of it")]
 mod cluster;
 mod keep_alive;
 mod line;
 #[path = "../tests/running.rs"]
-#[expect(dead_code, reason = "the tests ask more of it")]
+#[expect(dead_code, reason = "shared with the tests, which use more of it")]
 mod running;
 
 use std::{
@@ -34,13 +33,13 @@ use self::{
     running::Agent,
 };
 
-/// Answers by the local API of one agent in a cluster of real ones.
+/// Benchmarks the HTTP API of one agent in a cluster of real agents.
 #[derive(Parser)]
 struct Args {
     /// Number of agents
     #[arg(long, default_value_t = 60)]
     members: usize,
-    /// Time for which members are asked for, in seconds
+    /// Duration of the member list benchmark, in seconds
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
     /// Number of changes to wait for
@@ -82,10 +81,10 @@ fn start_cluster(count: usize) -> (Vec<Agent>, Duration) {
     (agents, joined)
 }
 
-/// Asks for all members, again and again, over one connection.
+/// Requests the member list repeatedly over one connection.
 fn measure_members(http: SocketAddr, args: &Args) -> Value {
     let mut connection = Connection::open(http);
-    // The first request finds nothing warm, and is not measured.
+    // The first request is a warm-up and is not measured.
     connection.get("/v1/members");
     let begin = now();
     let (mut micros, mut bytes) = (Vec::new(), 0);
@@ -102,15 +101,15 @@ fn measure_members(http: SocketAddr, args: &Args) -> Value {
         "p99_us": quantile(&micros, 0.99), "worst_us": quantile(&micros, 1.0)})
 }
 
-/// Lets one connection wait for a change, makes the change over another, and measures from before the request that makes
-/// it until the waiting one has its answer.
+/// Starts a blocking query on one connection and makes a change on another. Measures from before the change request
+/// until the query returns.
 fn measure_wakes(http: SocketAddr, args: &Args) -> Value {
     let (mut reader, mut writer) = (Connection::open(http), Connection::open(http));
     let mut micros = Vec::new();
     let mut index = index_of(&reader.get("/v1/bootstrap"));
     for change in 0..args.changes {
         reader.send("GET", &format!("/v1/bootstrap?index={index}&wait=20s"), "");
-        // The answer comes after the agent has had time to take in the request that waits.
+        // This round trip gives the agent time to register the blocking query.
         writer.get("/livez");
         let changed = now();
         let report = json!({"server_id": "measured", "has_state": false, "once": change % 2 == 0});

@@ -1,18 +1,17 @@
-//! The cost of the hot paths of the core, driven by hand through its public interface as the running agent drives it.
+//! Benchmarks the core's hot paths, driving it through its public interface as the agent does.
 //!
-//! A loop and a clock, no framework: criterion brings 17 packages that would be compiled for the tests too, and the
-//! lighter ones print tables, not raw results.
+//! It uses no framework: criterion adds 17 packages to every test build, and lighter ones do not print raw results.
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
     clippy::print_stdout,
-    reason = "a measurement that cannot go on should stop where it stands, and say why"
+    reason = "a benchmark prints its results and panics on errors"
 )]
 
 #[path = "core/api.rs"]
 mod api;
 #[path = "../tests/awaiting.rs"]
-#[expect(dead_code, reason = "the tests wait, this only measures")]
+#[expect(dead_code, reason = "shared with the tests, which use more of it")]
 mod awaiting;
 mod keep_alive;
 mod line;
@@ -33,10 +32,10 @@ use self::{
     nodes::Hub,
 };
 
-/// Cost of the hot paths of the core.
+/// Benchmarks the core's hot paths.
 #[derive(Parser)]
 struct Args {
-    /// Part of the names of the measurements to make
+    /// Run only the benchmarks whose name contains this text
     #[arg(default_value = "")]
     filter: String,
     /// Passed by cargo
@@ -45,7 +44,7 @@ struct Args {
 }
 
 const SAMPLES: usize = 30;
-/// Least length of a sample, so that the clock's resolution does not show.
+/// Minimum duration of a sample, so that the clock's resolution is negligible.
 const SAMPLE: Duration = Duration::from_millis(5);
 /// Sizes of a small and a large cluster.
 const SIZES: [usize; 2] = [10, 1_000];
@@ -77,7 +76,7 @@ fn main() {
     }
 }
 
-/// Takes samples of `work`, each over as many calls as last `SAMPLE`, and prints the time of one call.
+/// Samples `work`, calling it for at least `SAMPLE` each time, and prints the time per call.
 fn measure(name: &str, size: usize, mut work: impl FnMut()) {
     let line = Line::begin();
     let begin = now();
@@ -96,7 +95,7 @@ fn measure(name: &str, size: usize, mut work: impl FnMut()) {
     print(&line, name, size, (0..SAMPLES).map(sample).collect());
 }
 
-/// Prints the times of one call, which are given in seconds.
+/// Prints the minimum, median and maximum of per-call times given in seconds.
 fn print(line: &Line, name: &str, size: usize, mut seconds: Vec<f64>) {
     seconds.sort_by(f64::total_cmp);
     let micros = |share| rounded(quantile(&seconds, share) * 1e6, 3);
@@ -107,13 +106,13 @@ fn print(line: &Line, name: &str, size: usize, mut seconds: Vec<f64>) {
     );
 }
 
-/// A probe comes in and its acknowledgement goes out, without any news, or with news that are known.
+/// Measures answering a probe that carries either no update or one that is already known.
 fn measure_ping(name: &str, size: usize, hub: fn(usize, Instant) -> Hub) {
     let mut hub = hub(size, now());
     let (from, ping) = hub.next_ping();
     while hub.node.backlog() != chronik_agent::gossip::Backlog::default() {
         hub.node.handle_datagram(from, &ping, hub.now);
-        assert_eq!(hub.drain(), 1, "an acknowledgement and nothing else");
+        assert_eq!(hub.drain(), 1, "expected exactly one ack");
     }
     measure(name, size, || {
         hub.node.handle_datagram(from, &ping, hub.now);
@@ -121,13 +120,13 @@ fn measure_ping(name: &str, size: usize, hub: fn(usize, Instant) -> Hub) {
     });
 }
 
-/// A second of a node's life right after all have joined, while rumours fill every packet.
+/// Measures one second of gossip right after all members have joined, while rumours fill every packet.
 fn measure_busy_second(size: usize) {
     let line = Line::begin();
     let second = |_| {
         let mut hub = Hub::of(size, now());
-        // Introductions of 32 members wait at most, however large the cluster is.
-        assert!(hub.node.backlog().updates > size.min(32) / 2, "the rumours wait");
+        // At most 32 member announcements are queued, whatever the cluster size.
+        assert!(hub.node.backlog().updates > size.min(32) / 2, "expected queued rumours");
         let end = hub.now + Duration::from_secs(1);
         let begin = now();
         while let Some(due) = hub.node.poll_timeout().filter(|due| *due <= end) {
@@ -140,7 +139,7 @@ fn measure_busy_second(size: usize) {
     print(&line, "busy_second", size, (0..SAMPLES / 3).map(second).collect());
 }
 
-/// A newcomer asks one of the cluster for its members, and verifies what each says of itself; both ends are counted.
+/// Measures both sides of a join, in which the new node fetches all members and verifies their signatures.
 fn measure_join(size: usize) {
     let line = Line::begin();
     let mut hub = Hub::of(size, now());
@@ -148,13 +147,17 @@ fn measure_join(size: usize) {
         let begin = now();
         let newcomer = hub.join(size + number);
         let took = begin.elapsed().as_secs_f64();
-        assert_eq!(newcomer.membership().active().count(), size + number + 1, "it knows all");
+        assert_eq!(
+            newcomer.membership().active().count(),
+            size + number + 1,
+            "the new node must know every member"
+        );
         took
     };
     print(&line, "join", size, (0..SAMPLES).map(join).collect());
 }
 
-/// The core copies its members for a reader's snapshot.
+/// Measures copying the member list into a snapshot.
 fn measure_publish(size: usize) {
     let hub = Hub::of(size, now());
     let mut membership = hub.node.membership();
@@ -164,7 +167,7 @@ fn measure_publish(size: usize) {
     });
 }
 
-/// A turn of the founding once a second, with ten servers, while it waits for one more.
+/// Measures the once-a-second bootstrap step with ten servers that are waiting for one more.
 fn measure_decision_turn(size: usize) {
     let start = now();
     let expect = u16::try_from(size + 1).ok().and_then(NonZeroU16::new).unwrap();

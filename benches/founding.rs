@@ -1,21 +1,21 @@
-//! The time of a founding: three real agents are started in any order at random moments, and it is measured from the start
-//! of the last one until all three have told their readers `bootstrap`, with the same cluster and founders.
+//! Benchmarks bootstrap. Three real agents start in random order at random times. The measurement runs from the last
+//! start until all three return `bootstrap` with the same cluster and founders.
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a measurement that cannot go on should stop where it stands, and say why"
+    reason = "a benchmark prints its results and panics on errors"
 )]
 
 #[path = "../tests/awaiting.rs"]
 mod awaiting;
 #[path = "../tests/cluster.rs"]
-#[expect(dead_code, reason = "the tests ask more of it")]
+#[expect(dead_code, reason = "shared with the tests, which use more of it")]
 mod cluster;
 mod line;
 #[path = "../tests/running.rs"]
-#[expect(dead_code, reason = "the tests ask more of it")]
+#[expect(dead_code, reason = "shared with the tests, which use more of it")]
 mod running;
 
 use std::{
@@ -34,23 +34,23 @@ use self::{
     line::{Line, quantile, rounded},
 };
 
-/// Bound that users are told: from the last start to the decision on all, in seconds.
+/// Limit on the time from the last start until every agent has decided, in seconds.
 const BOUND_S: f64 = 2.0;
-/// Servers that found together.
+/// Number of founders.
 const SERVERS: usize = 3;
-/// Time for any step: a founding that takes longer has failed.
+/// Timeout for each step of a run.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Starts three agents at random moments, again and again, and measures how long the founding takes.
+/// Repeatedly starts three agents at random times and measures how long bootstrap takes.
 #[derive(Parser)]
 struct Args {
-    /// Number of foundings
+    /// Number of runs
     #[arg(long, default_value_t = 50)]
     starts: u64,
-    /// Longest time between the first and the last start of one founding, in seconds
+    /// Maximum time between the first and the last start in a run, in seconds
     #[arg(long, default_value_t = 3.0)]
     spread_s: f64,
-    /// Seed of the orders and moments
+    /// Random seed for the start times
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Passed by cargo
@@ -58,7 +58,7 @@ struct Args {
     bench: bool,
 }
 
-/// The decision of one agent, as its reader saw it.
+/// One agent's decision, as a client observed it.
 struct Told {
     started: Instant,
     decided: Instant,
@@ -74,15 +74,15 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     };
     let (median, p99) = (quantile(&took, 0.5), quantile(&took, 0.99));
-    eprintln!("{} foundings: median {median} s, p99 {p99} s, worst {worst} s", took.len());
+    eprintln!("{} runs: median {median} s, p99 {p99} s, worst {worst} s", took.len());
     if worst > BOUND_S {
-        eprintln!("a founding took longer than {BOUND_S} s");
+        eprintln!("a bootstrap took longer than {BOUND_S} s");
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
 }
 
-/// Makes one founding; returns the seconds from the last start until all know.
+/// Runs one bootstrap and returns the seconds from the last start until every agent has decided.
 fn measure_founding(run: u64, args: &Args, rng: &mut StdRng) -> f64 {
     let line = Line::begin();
     let mut offsets: [f64; SERVERS] = std::array::from_fn(|_| rng.random_range(0.0..=args.spread_s));
@@ -91,7 +91,10 @@ fn measure_founding(run: u64, args: &Args, rng: &mut StdRng) -> f64 {
     let told = read_decisions(&offsets);
     let answers: Vec<_> =
         told.iter().map(|told| [&told.answer["cluster_id"], &told.answer["founders"]]).collect();
-    assert!(answers.iter().all(|answer| *answer == answers[0]), "they found different clusters: {answers:?}");
+    assert!(
+        answers.iter().all(|answer| *answer == answers[0]),
+        "the agents bootstrapped different clusters: {answers:?}"
+    );
     let last = told.iter().map(|told| told.started).max().unwrap();
     let each: Vec<f64> = told.iter().map(|told| rounded((told.decided - last).as_secs_f64(), 4)).collect();
     let seconds = each.iter().copied().fold(0.0, f64::max);
@@ -104,7 +107,7 @@ fn measure_founding(run: u64, args: &Args, rng: &mut StdRng) -> f64 {
     seconds
 }
 
-/// Starts an agent at each of these offsets, and reads the decision of each. None ends before all have decided.
+/// Starts an agent at each offset and reads its decision. All agents run until all have decided.
 fn read_decisions(offsets: &[f64]) -> Vec<Told> {
     let (addrs, seeds) = cluster::addrs(offsets.len());
     let begin = now();
@@ -140,7 +143,7 @@ fn read_decision(number: usize, addr: &str, seeds: &str, start: Instant, done: &
         index = answer["index"].as_u64().unwrap();
     };
     let decided = now();
-    // No agent ends before the others have decided; the wait is bounded in case one has failed.
+    // Keep this agent running until the others have decided. The timeout covers one of them failing.
     done.fetch_add(1, Ordering::Relaxed);
     within(PATIENCE, || match done.load(Ordering::Relaxed) {
         SERVERS => Ok(()),

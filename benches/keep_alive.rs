@@ -1,4 +1,4 @@
-//! A client of the local API over one connection that stays open.
+//! An HTTP API client that uses one keep-alive connection.
 
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-/// A connection that stays open.
+/// A keep-alive connection.
 pub(crate) struct Connection(BufReader<TcpStream>);
 
 impl Connection {
@@ -27,7 +27,7 @@ impl Connection {
         let head = format!(
             "{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n"
         );
-        // Head and body go in one packet, as from a client that knows its body.
+        // Send the headers and the body in one packet, as a typical client does.
         self.0.get_mut().write_all(format!("{head}\r\n{body}").as_bytes()).unwrap();
     }
 

@@ -1,11 +1,10 @@
-//! A raw result as one line of JSON, with the circumstances that a reader has to know: the machine, its load, the date and
-//! the version.
+//! Prints a benchmark result as one JSON line, with the machine, its load, the date and the version.
 
 use std::fs;
 
 use serde_json::{Map, Value, json};
 
-/// A measurement that has begun; [`Self::print`] ends it.
+/// A measurement in progress; [`Self::print`] ends it.
 pub(crate) struct Line {
     load_before: Option<f64>,
 }
@@ -15,7 +14,7 @@ impl Line {
         Self { load_before: load() }
     }
 
-    /// Prints the figures of one measurement, an object, together with its circumstances.
+    /// Prints a result, which must be a JSON object, together with the conditions of the measurement.
     pub(crate) fn print(&self, suite: &str, figures: Value) {
         let mut line = Map::from_iter([
             ("suite".to_owned(), json!(suite)),
@@ -23,7 +22,7 @@ impl Line {
             ("version".to_owned(), json!(format!("chronik-agent {}", env!("CARGO_PKG_VERSION")))),
         ]);
         let Value::Object(figures) = figures else {
-            panic!("figures are an object, not {figures}");
+            panic!("the result must be a JSON object, not {figures}");
         };
         line.extend(figures);
         line.insert("machine".to_owned(), machine());
@@ -39,7 +38,7 @@ fn load() -> Option<f64> {
     fs::read_to_string("/proc/loadavg").ok()?.split(' ').next()?.parse().ok()
 }
 
-/// Processor, cores, memory and kernel, as far as the system tells.
+/// Returns the CPU model, core count, memory and kernel version, if available.
 fn machine() -> Value {
     let processors = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = processors.lines().find_map(|line| line.strip_prefix("model name")?.split(": ").nth(1));
@@ -55,7 +54,7 @@ fn machine() -> Value {
     })
 }
 
-/// The value below which this share of the sorted values lies, by nearest rank.
+/// Returns a quantile of sorted values, by nearest rank.
 pub(crate) fn quantile(sorted: &[f64], share: f64) -> f64 {
     #[expect(
         clippy::cast_possible_truncation,
@@ -66,7 +65,7 @@ pub(crate) fn quantile(sorted: &[f64], share: f64) -> f64 {
     sorted[rank.clamp(1, sorted.len()) - 1]
 }
 
-/// The value with `digits` digits behind the point, as raw results keep it.
+/// Rounds a value to `digits` decimal places.
 pub(crate) fn rounded(value: f64, digits: i32) -> f64 {
     let factor = 10_f64.powi(digits);
     (value * factor).round() / factor

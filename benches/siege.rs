@@ -1,25 +1,25 @@
-//! A minute of the worst of every kind at a cluster of five, without keys, with them and with a stolen one: the figures beside their bounds, and a line of
-//! JSON for each. Fails if a bound is exceeded.
+//! Runs denial-of-service attacks on five agents: without a gossip key, with one, and with a stolen one. Prints each
+//! measurement with its limit and as a JSON line, and fails if a limit is exceeded.
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a measurement that cannot go on should stop where it stands, and say why"
+    reason = "a benchmark prints its results and panics on errors"
 )]
 
 #[path = "../tests/awaiting.rs"]
 mod awaiting;
 #[path = "../tests/cluster.rs"]
-#[expect(dead_code, reason = "the tests ask more of it")]
+#[expect(dead_code, reason = "shared with the tests, which use more of it")]
 mod cluster;
-#[expect(dead_code, reason = "other measurements have more to say")]
+#[expect(dead_code, reason = "shared with other benchmarks, which use more of it")]
 mod line;
 #[path = "../tests/memory.rs"]
-#[expect(dead_code, reason = "the tests ask more of it")]
+#[expect(dead_code, reason = "shared with the tests, which use more of it")]
 mod memory;
 #[path = "../tests/running.rs"]
-#[expect(dead_code, reason = "the tests ask more of it")]
+#[expect(dead_code, reason = "shared with the tests, which use more of it")]
 mod running;
 #[path = "../tests/siege.rs"]
 mod siege;
@@ -34,16 +34,16 @@ use self::{
     siege::{AGENTS, Keys, Row, besiege},
 };
 
-/// A cluster of five under siege.
+/// Runs denial-of-service attacks on a cluster of five agents.
 #[derive(Parser)]
 struct Args {
-    /// Length of each siege, in seconds
+    /// Duration of each attack, in seconds
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// The siege of agents with these keys alone
+    /// Run only this key setup
     #[arg(long, value_parser = ["none", "set", "stolen"])]
     keys: Option<String>,
-    /// The directory in which the fuzzers find what the attackers send: fuzz/target/corpus
+    /// Write the attack traffic to this directory as a fuzz corpus, such as fuzz/target/corpus
     #[arg(long)]
     corpus: Option<PathBuf>,
     /// Passed by cargo
@@ -63,7 +63,7 @@ fn main() -> ExitCode {
     {
         let line = Line::begin();
         let rows = besiege(args.seconds, keys);
-        eprintln!("{} seconds, keys: {name}\n{:<46} {:>10} {:>10}", args.seconds, "", "measured", "bound");
+        eprintln!("{} seconds, keys: {name}\n{:<46} {:>10} {:>10}", args.seconds, "", "measured", "limit");
         rows.iter().for_each(|row| eprintln!("{row}"));
         all_hold &= rows.iter().all(Row::holds);
         for Row { name: what, measured, bound, unit } in &rows {

@@ -19,7 +19,7 @@ use tokio::{sync::oneshot, task::JoinSet, time::timeout};
 use crate::{cluster::addrs, running::Dir};
 
 #[path = "../examples/embedded/main.rs"]
-#[expect(dead_code, reason = "the test tells the story itself")]
+#[expect(dead_code, reason = "the test does not call `main`")]
 mod example;
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -112,8 +112,8 @@ async fn three_servers_found_a_raft_group_lose_the_leader_and_go_on() {
     ended.unwrap();
     let count = |what: &str| told.lines().filter(|line| line.contains(what)).count();
     let founded = count(": `bootstrap` cluster ") + count(": `resume` cluster ");
-    assert_eq!((founded, count("from now on `resume`; 3 of 3 voters are alive")), (3, 3));
+    assert_eq!((founded, count("decision is now `resume`; 3 of 3 voters are alive")), (3, 3));
     assert_eq!((count("reads colour=blue"), count("reads colour=green")), (3, 2));
-    assert_eq!(count("2 of 3 voters are alive, 2 must be: a quorum; missing: n"), 2);
-    assert_eq!((count("stopped for good"), count("has left")), (1, 2));
+    assert_eq!(count("2 of 3 voters are alive, 2 required: quorum; missing: n"), 2);
+    assert_eq!((count("crashed without a leave message"), count("left the cluster")), (1, 2));
 }

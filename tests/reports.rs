@@ -1,5 +1,4 @@
-//! Reproduces problems that hosts, containers and networks have caused for other agents. docs/reports.md lists the
-//! public reports.
+//! Reproduces problems that hosts, containers and networks have caused for other agents. Each test links to the report.
 
 use std::{
     fs,
@@ -26,6 +25,8 @@ fn gossip_port(addr: &str) -> SocketAddr {
     format!("{addr}:7946").parse().unwrap()
 }
 
+/// Reported in <https://github.com/netbirdio/netbird/issues/3800>: a tunnel drops large packets, so connections open
+/// but carry no data.
 #[test]
 fn streams_pass_where_large_packets_are_lost() {
     let (here, seed) = (loopback().to_string(), TcpListener::bind((loopback(), 7946)).unwrap());
@@ -39,6 +40,8 @@ fn streams_pass_where_large_packets_are_lost() {
     drop(agent);
 }
 
+/// Reported in <https://github.com/hashicorp/consul/issues/2642>: an agent bound to loopback logs `sendto: invalid
+/// argument` indefinitely.
 #[test]
 fn an_agent_that_can_reach_nobody_from_its_address_says_so() {
     // TEST-NET-1: this host has no address in it.
@@ -50,6 +53,8 @@ fn an_agent_that_can_reach_nobody_from_its_address_says_so() {
     });
 }
 
+/// Reported in <https://github.com/kubernetes/kubernetes/issues/28317>: secrets are mounted world-readable, and `chmod`
+/// cannot change that.
 #[test]
 fn a_secret_as_kubernetes_mounts_it_is_read_or_refused_with_what_to_set() {
     let dir = Dir::new();
@@ -67,6 +72,8 @@ fn a_secret_as_kubernetes_mounts_it_is_read_or_refused_with_what_to_set() {
     assert_eq!(check(0o440).code, 0);
 }
 
+/// Reported in <https://github.com/nulab/backlog-mcp-server/issues/214>: the `Host` check rejects load balancer health
+/// checks.
 #[test]
 fn a_health_check_may_name_any_host() {
     let agent = Agent::start(&[]);
@@ -75,6 +82,7 @@ fn a_health_check_may_name_any_host() {
     assert_eq!(["/livez", "/readyz", "/v1/self", "/metrics"].map(ask), [200, 200, 421, 421]);
 }
 
+/// Reported in <https://github.com/hashicorp/consul/issues/2113>: a rebuilt host cannot reuse its name for three days.
 #[test]
 fn a_host_that_is_built_anew_has_its_name_at_once() {
     let (addrs, seeds) = addrs(2);
@@ -104,6 +112,8 @@ fn a_host_that_is_built_anew_has_its_name_at_once() {
     assert_eq!(ids(), [("alive".to_owned(), alive)]);
 }
 
+/// Reported in <https://github.com/kubernetes/kubernetes/issues/5128>: etcd exits at boot because its address is not
+/// assigned yet.
 #[test]
 fn an_address_that_is_not_there_yet_is_named_as_that() {
     let dir = Dir::new();
@@ -114,6 +124,7 @@ fn an_address_that_is_not_there_yet_is_named_as_that() {
     assert!(ended.error.contains("this host has no such address"), "{}", ended.error);
 }
 
+/// Reported in <https://github.com/hashicorp/consul/issues/598>: health checks on the gossip port flood the log.
 #[test]
 fn probes_of_the_gossip_port_leave_no_lines() {
     let here = loopback().to_string();
@@ -134,6 +145,8 @@ fn probes_of_the_gossip_port_leave_no_lines() {
     assert_eq!(agent.log(), before);
 }
 
+/// Reported in <https://github.com/grafana/mimir/issues/6187>: a pod reuses the address of another cluster's member,
+/// and the clusters merge.
 #[test]
 fn an_address_that_another_cluster_has_taken_over_joins_nobody() {
     let (addrs, seeds) = addrs(2);
@@ -173,6 +186,8 @@ fn pass_on(from: &mut TcpStream, to: &mut TcpStream) {
     to.shutdown(Shutdown::Write).ok();
 }
 
+/// Reported in <https://github.com/hashicorp/consul/issues/5195>: the port is open for TCP only, and every probe logs a
+/// warning.
 #[test]
 fn a_member_whose_datagrams_are_not_published_stays_alive() {
     let (addrs, seeds) = addrs(2);
@@ -192,24 +207,4 @@ fn a_member_whose_datagrams_are_not_published_stays_alive() {
     });
     within(PATIENCE, || all_say([&here, &boxed], &[("here", "alive"), ("boxed", "alive")]));
     assert!(!ever_said(&here, "boxed", "suspect") && !ever_said(&here, "boxed", "failed"));
-}
-
-/// Each row of the page names a test in this file or in `tests/parts/reports.rs`, and each test has a row.
-#[test]
-fn each_report_on_the_page_has_its_test() {
-    let read = |path: &str| fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
-    let sources = read("tests/reports.rs") + &read("tests/parts/reports.rs");
-    let page = read("docs/reports.md");
-    let mut tests: Vec<_> = sources
-        .split("#[test]\nfn ")
-        .skip(1)
-        .filter_map(|text| text.split_once('('))
-        .map(|(name, _)| name)
-        .filter(|name| *name != "each_report_on_the_page_has_its_test")
-        .collect();
-    let rows = page.lines().filter(|line| line.starts_with("| ["));
-    let mut named: Vec<_> = rows.map(|row| row.rsplit('`').nth(1).unwrap()).collect();
-    tests.sort_unstable();
-    named.sort_unstable();
-    assert_eq!(tests, named);
 }

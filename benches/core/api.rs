@@ -1,5 +1,4 @@
-//! `GET /v1/members` of a large cluster, by the real server: with an answer that is kept from an earlier request, and with a
-//! new snapshot for which there is none yet.
+//! Benchmarks `GET /v1/members` for a large cluster on the real HTTP server, with and without a cached response.
 
 use std::{
     net::SocketAddr,
@@ -24,7 +23,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::{awaiting::now, keep_alive::Connection, measure, nodes::Hub};
 
-/// Measures both, with the way over loopback and back.
+/// Measures both cases, including the loopback round trip.
 pub(super) fn measure_members(size: usize) {
     let hub = Hub::of(size, now());
     let membership = hub.node.membership().clone();

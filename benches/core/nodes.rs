@@ -1,4 +1,4 @@
-//! Nodes of a cluster that are joined by hand, without network, clock or waiting.
+//! Builds clusters for benchmarks by passing messages between nodes directly, without a network or a clock.
 
 use std::{
     net::SocketAddr,
@@ -18,7 +18,7 @@ use chronik_agent::{
 use rand::{SeedableRng as _, rngs::StdRng};
 use zeroize::Zeroizing;
 
-/// Time in which a node sends its next probe: one comes every 300 ms.
+/// Timeout for a node's next probe, which it sends every 300 ms.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 fn addr(number: usize) -> SocketAddr {
@@ -32,7 +32,7 @@ fn key(number: usize) -> NodeKey {
     NodeKey::new(&secret)
 }
 
-/// A node that describes itself as one of a real cluster does: with an endpoint and a tag.
+/// Creates a node with realistic metadata: an endpoint and a tag.
 fn node(number: usize, now: Instant) -> Gossip {
     let addr = addr(number);
     let metadata = Metadata {
@@ -59,7 +59,7 @@ fn node(number: usize, now: Instant) -> Gossip {
     Gossip::new(settings, now).unwrap()
 }
 
-/// Carries requests that `from` dials to `answer`, until it dials no more.
+/// Delivers the stream requests of `from` to `answer` until there are no more.
 fn carry_dials(from: &mut Gossip, now: Instant, mut answer: impl FnMut(SocketAddr, &[u8]) -> Option<Bytes>) {
     while let Some(dial) = from.poll_dial() {
         let mut reply = answer(from.me().addr(), &dial.frame).map(Vec::from);
@@ -68,7 +68,7 @@ fn carry_dials(from: &mut Gossip, now: Instant, mut answer: impl FnMut(SocketAdd
     }
 }
 
-/// A node that all others have joined, so that it knows each of them; and the first of those, which knows no other.
+/// A hub node that knows every member, and the first member to join it, which knows only the hub.
 pub(super) struct Hub {
     pub(super) node: Gossip,
     first: Gossip,
@@ -76,7 +76,7 @@ pub(super) struct Hub {
 }
 
 impl Hub {
-    /// The hub of a cluster of `size`. It still passes on news of all but the first.
+    /// Creates the hub of a cluster of `size`. Its rumours about all members but the first are still queued.
     pub(super) fn of(size: usize, now: Instant) -> Self {
         let mut hub = Self::pair(now);
         hub.settle();
@@ -84,7 +84,7 @@ impl Hub {
         hub
     }
 
-    /// As `of`, but the first node still has to tell that it has come.
+    /// Like `of`, but the first node has not announced its join yet.
     pub(super) fn with_news(size: usize, now: Instant) -> Self {
         let mut hub = Self::pair(now);
         carry_dials(&mut hub.first, now, |from, frame| {
@@ -102,7 +102,7 @@ impl Hub {
 
     fn grow(&mut self, size: usize) {
         for number in 2..size {
-            // Answers are not taken in: a thousand would verify what a thousand say of themselves.
+            // Discard the responses; otherwise each of 1,000 nodes would verify 1,000 signatures.
             let mut joining = self.newcomer(number);
             while let Some(dial) = joining.poll_dial() {
                 self.node.handle_request(addr(number), &mut dial.frame.to_vec(), self.now);
@@ -113,7 +113,7 @@ impl Hub {
         assert_eq!(known, size, "all have joined");
     }
 
-    /// Lets the first two talk until neither has anything to tell.
+    /// Exchanges packets between the hub and the first node until neither has queued rumours.
     fn settle(&mut self) {
         let end = self.now + PATIENCE;
         let mut due = Some(self.now);
@@ -124,7 +124,11 @@ impl Hub {
             talk(&mut self.first, &mut self.node, now);
             due = [self.first.poll_timeout(), self.node.poll_timeout()].into_iter().flatten().min();
         }
-        assert_eq!([self.first.backlog(), self.node.backlog()], [Backlog::default(); 2], "nothing is news");
+        assert_eq!(
+            [self.first.backlog(), self.node.backlog()],
+            [Backlog::default(); 2],
+            "expected no queued rumours"
+        );
     }
 
     fn newcomer(&self, number: usize) -> Gossip {
@@ -133,7 +137,7 @@ impl Hub {
         joining
     }
 
-    /// Joins one more node, which learns of all before it.
+    /// Joins one more node, which learns all existing members.
     pub(super) fn join(&mut self, number: usize) -> Gossip {
         let mut joining = self.newcomer(number);
         carry_dials(&mut joining, self.now, |from, frame| {
@@ -142,14 +146,14 @@ impl Hub {
         joining
     }
 
-    /// Lets the first node run until it probes; returns its address and the probe.
+    /// Runs the first node until it sends a probe, and returns its address and the probe.
     pub(super) fn next_ping(&mut self) -> (SocketAddr, Bytes) {
         let (from, hub) = (self.first.me().addr(), self.node.me().addr());
-        // Not all of its datagrams are probes: those that are answered are.
+        // Probes are the datagrams that get a response.
         while let Some(due) = self.first.poll_timeout().filter(|due| *due < self.now + PATIENCE) {
             self.first.handle_timeout(due);
             while let Some(Transmit { to, payload }) = self.first.poll_transmit() {
-                assert_eq!(to, hub, "it knows nobody else");
+                assert_eq!(to, hub, "the first node knows only the hub");
                 self.node.handle_datagram(from, &payload, self.now);
                 if self.drain() > 0 {
                     return (from, payload);
@@ -159,13 +163,13 @@ impl Hub {
         panic!("no probe in {PATIENCE:?}");
     }
 
-    /// Discards the datagrams that wait to be sent; returns how many there were.
+    /// Discards the queued outgoing datagrams and returns their number.
     pub(super) fn drain(&mut self) -> usize {
         std::iter::from_fn(|| self.node.poll_transmit()).count()
     }
 }
 
-/// Does what is due at one node, and carries its packets to the other.
+/// Fires one node's due timers and delivers its packets to the other.
 fn talk(from: &mut Gossip, to: &mut Gossip, now: Instant) {
     if from.poll_timeout().is_some_and(|due| due <= now) {
         from.handle_timeout(now);
@@ -176,7 +180,7 @@ fn talk(from: &mut Gossip, to: &mut Gossip, now: Instant) {
     }
 }
 
-/// A whole machine in a cluster of `size` servers that waits until there are `expect`.
+/// Creates the full state machine of one of `size` servers that are waiting for `expect` servers.
 pub(super) fn machine(size: usize, expect: NonZeroU16, now: Instant) -> Machine {
     let gossip = node(0, now);
     let config = bootstrap::Config {

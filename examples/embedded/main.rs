@@ -85,7 +85,7 @@ async fn tell(home: &Path, out: &mut (dyn Write + Send)) -> Result<(), Failed> {
         let seed = candidates.first().map(Candidate::gossip_addr);
         let candidate = Server::start(name, &home.join(name), seed).await?;
         let (gossip, raft) = (candidate.gossip_addr(), candidate.listener.local_addr()?);
-        writeln!(out, "{name}: its agent gossips at {gossip}, its Raft node listens at {raft}")?;
+        writeln!(out, "{name}: gossip address {gossip}, Raft address {raft}")?;
         candidates.push(candidate);
     }
     let mut founding: JoinSet<_> = candidates.into_iter().map(Candidate::bootstrap).collect();
@@ -100,13 +100,13 @@ async fn tell(home: &Path, out: &mut (dyn Write + Send)) -> Result<(), Failed> {
         let again = server.handle.wait_for(|seen| founded(seen) && seen.quorum.missing.is_empty()).await?;
         let quorum = &again.quorum;
         let (alive, voters) = (quorum.voters_alive, quorum.voters);
-        writeln!(out, "{}: from now on `resume`; {alive} of {voters} voters are alive", server.name)?;
+        writeln!(out, "{}: decision is now `resume`; {alive} of {voters} voters are alive", server.name)?;
     }
     let leader = write(&servers, "colour", "blue", out).await?;
     read(&servers, "colour", "blue", out).await?;
 
-    let lost = servers.remove(&leader).expect("the one that was written through is among them");
-    writeln!(out, "{}: stopped for good, without a goodbye", lost.name)?;
+    let lost = servers.remove(&leader).expect("the leader is one of the servers");
+    writeln!(out, "{}: crashed without a leave message", lost.name)?;
     let gone = lost.crash().await?;
     write(&servers, "colour", "green", out).await?;
     read(&servers, "colour", "green", out).await?;
@@ -116,16 +116,16 @@ async fn tell(home: &Path, out: &mut (dyn Write + Send)) -> Result<(), Failed> {
         let seen = server.handle.wait_for(|seen| missing(&seen.quorum) == [gone.as_str()]).await?;
         let quorum = &seen.quorum;
         let (alive, voters, required) = (quorum.voters_alive, quorum.voters, quorum.required);
-        let has = if quorum.has_quorum() { "a quorum" } else { "no quorum" };
+        let has = if quorum.has_quorum() { "quorum" } else { "no quorum" };
         writeln!(
             out,
-            "{}: {alive} of {voters} voters are alive, {required} must be: {has}; missing: {gone}",
+            "{}: {alive} of {voters} voters are alive, {required} required: {has}; missing: {gone}",
             server.name
         )?;
     }
     for server in servers.into_values() {
         let name = server.leave().await?;
-        writeln!(out, "{name}: has left")?;
+        writeln!(out, "{name}: left the cluster")?;
     }
     Ok(())
 }
@@ -147,7 +147,7 @@ async fn write(
         match leader.raft.client_write(put).await {
             Ok(written) => {
                 let (name, term, index) = (&leader.name, seen.current_term, written.log_id.index);
-                writeln!(out, "{name}: leads in term {term}; {key}={value} is committed as entry {index}")?;
+                writeln!(out, "{name}: leader in term {term}; {key}={value} is committed as entry {index}")?;
                 return Ok(leader.id);
             }
             // That server is no longer the leader; ask the next server for the new one.
@@ -262,7 +262,7 @@ impl Candidate {
                 return Err(Failed::Decision { name: self.name, decision: Box::new(other) });
             }
         };
-        let id = group.me.ordinal.ok_or_else(|| Failed::Raft(format!("{} is no founder", self.name)))?;
+        let id = group.me.ordinal.ok_or_else(|| Failed::Raft(format!("{} is not a founder", self.name)))?;
         let (log, machine) = (LogStore::default(), StateMachine::default());
         let state = machine.0.subscribe();
         let raft =
@@ -279,7 +279,7 @@ impl Candidate {
         report_established(&self.handle, &raft, &group).await?;
         let founders: Vec<_> = group.founders.iter().map(|founder| founder.name.as_str()).collect();
         let what = if initialise { "bootstrap" } else { "resume" };
-        let why = format!("`{what}` cluster {}: {}; I am {id}", group.cluster_id, founders.join(", "));
+        let why = format!("`{what}` cluster {}: {}; Raft id {id}", group.cluster_id, founders.join(", "));
         Ok((Server { name: self.name, id, handle: self.handle, raft, state, tasks: self.tasks }, why))
     }
 }
@@ -289,7 +289,8 @@ fn members(group: &Group) -> Result<BTreeMap<u16, BasicNode>, Failed> {
     let name: EndpointName = RAFT.parse()?;
     let member = |(id, founder): (u16, &Founder)| {
         let addr = founder.endpoints.get(&name);
-        let addr = addr.ok_or_else(|| Failed::Raft(format!("{} announces no {RAFT}", founder.name)))?;
+        let addr =
+            addr.ok_or_else(|| Failed::Raft(format!("{} advertises no {RAFT} endpoint", founder.name)))?;
         Ok((id, BasicNode::new(addr)))
     };
     (1..).zip(&group.founders).map(member).collect()
@@ -337,9 +338,9 @@ impl Drop for Home {
 /// An error that ends the example early.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failed {
-    #[error("the agent's configuration: {0}")]
+    #[error("invalid agent configuration: {0}")]
     Config(#[from] ConfigError),
-    #[error("the agent: {0}")]
+    #[error("agent error: {0}")]
     Agent(#[from] AgentError),
     #[error(transparent)]
     Stopped(#[from] Stopped),
@@ -349,7 +350,7 @@ pub(crate) enum Failed {
     Undecided(#[from] NotDone<Infallible>),
     #[error(transparent)]
     Name(#[from] InvalidName),
-    #[error("{name} was to bootstrap a group of three, but its agent decided otherwise: {decision:?}")]
+    #[error("{name} expected to bootstrap a three-node cluster, but the decision was {decision:?}")]
     Decision { name: String, decision: Box<Decision> },
     #[error("Raft: {0}")]
     Raft(String),
@@ -357,7 +358,7 @@ pub(crate) enum Failed {
     Task(#[from] JoinError),
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("not done within {PATIENCE:?}: the machine is too busy, or something hangs")]
+    #[error("timed out after {PATIENCE:?}; the machine may be overloaded")]
     TooSlow,
 }
 

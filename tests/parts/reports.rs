@@ -1,5 +1,5 @@
-//! Tests the problems reported against other agents that need a private network namespace. docs/reports.md lists them,
-//! and `tests/reports.rs` covers the rest.
+//! Tests the problems reported against other agents that need a private network namespace. `tests/reports.rs` covers
+//! the rest.
 
 use std::{process::Command, time::Duration};
 
@@ -26,6 +26,8 @@ fn await_line(agent: &Agent, line: &str) {
     });
 }
 
+/// Reported in <https://github.com/projectcalico/calico/issues/6910>: a local name server's address, which is the same
+/// on every host, is chosen as the host's own.
 #[test]
 fn an_address_that_every_host_has_is_not_given_to_the_others() {
     let script = "ip link add eth0 type veth peer name far; ip link set far up; ip link set eth0 up; \
@@ -36,6 +38,8 @@ fn an_address_that_every_host_has_is_not_given_to_the_others() {
     assert!(plan.contains("203.0.113.9:7946 ("), "{plan}{}", String::from_utf8_lossy(&ended.stderr));
 }
 
+/// Reported in <https://github.com/hashicorp/consul/issues/1580>: after a host's address changes, its agent advertises
+/// the old one until restarted.
 #[test]
 fn an_address_that_comes_late_is_taken_over() {
     let network = apart("true");
@@ -53,6 +57,8 @@ fn an_address_that_comes_late_is_taken_over() {
     assert!(myself.contains("\"203.0.113.9:7946\""), "{myself}");
 }
 
+/// Reported in <https://github.com/hashicorp/docker-consul/issues/60>: sends fail with `sendto: operation not
+/// permitted`, and members fail one by one.
 #[test]
 fn a_firewall_that_lets_nothing_out_is_named() {
     let flags = |name: &'static str, addr: &'static str| {
@@ -87,6 +93,8 @@ fn a_firewall_that_lets_nothing_out_is_named() {
     reached(0, "Each of 2 agents reaches all others by UDP and TCP.");
 }
 
+/// Reported in <https://github.com/envoyproxy/envoy/issues/44747>: the host runs out of ports for connections from its
+/// own address.
 #[test]
 fn a_host_without_a_free_port_is_named() {
     let script = "echo 40000 40001 >/proc/sys/net/ipv4/ip_local_port_range; \
