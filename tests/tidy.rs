@@ -421,11 +421,11 @@ fn without_row<'a>(script: &'a str, page: &str) -> Vec<&'a str> {
 }
 
 #[test]
-fn every_part_of_the_nightly_run_has_its_last_result_on_the_page() {
+fn every_nightly_part_is_documented() {
     let read = |file| fs::read_to_string(root().join(file)).unwrap();
-    let (script, page) = (read("tests/nightly"), read("docs/nightly.md"));
+    let (script, page) = (read("tests/nightly"), read("CONTRIBUTING.md"));
     let found = without_row(&script, &page).into_iter().map(str::to_owned);
-    none(found.collect(), "`tests/nightly PART` writes its row");
+    none(found.collect(), "describe each part of tests/nightly in CONTRIBUTING.md");
     assert_eq!(without_row("x\nparts=(a b)\n", "| `a` | x |"), ["b"]);
 }
 
