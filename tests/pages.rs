@@ -97,7 +97,9 @@ fn the_page_of_the_log_has_every_line_that_asks_for_an_action() {
         Each of these messages says what to do, or includes an error that does.\n\n| level | message |\n|---|---|\n";
     let mut found = BTreeSet::new();
     logged(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut found);
-    for (level, line) in found {
+    // A message that is only a placeholder takes its text from a reason or an error.
+    let is_placeholder = |line: &str| line.starts_with('{') && line.ends_with('}') && !line.contains(' ');
+    for (level, line) in found.into_iter().filter(|(_, line)| !is_placeholder(line)) {
         writeln!(page, "| {level} | {line} |").unwrap();
     }
     check("docs/log.md", &page);
