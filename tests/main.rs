@@ -81,4 +81,5 @@ mod sim;
 mod strangers;
 mod tidy;
 mod token;
+mod traffic;
 mod watchdog;

@@ -31,6 +31,11 @@ impl Default for Log {
 }
 
 impl Log {
+    /// Returns the hash of all packets sent so far.
+    pub(crate) fn hash(self) -> u64 {
+        self.0
+    }
+
     /// Hashes bytes, zero-padded to whole words.
     fn add(&mut self, bytes: &[u8]) {
         let (words, rest) = bytes.as_chunks();
