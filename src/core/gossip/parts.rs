@@ -1,8 +1,6 @@
 //! The gossip components and the dispatch loop, which executes actions and processes the SWIM engine's output.
 //! Components do not call each other; only this file, `course` and `lives` coordinate them.
 
-mod sharing;
-
 use std::{
     collections::{BTreeSet, VecDeque},
     net::SocketAddr,
@@ -33,7 +31,7 @@ use super::{
     packet::Fate,
     partition::Partition,
     peer::Peer,
-    record::{Claimed, Goodbye, Stamp},
+    record::{Claimed, Goodbye, Record, Stamp},
     roster::{Refreshed, Roster},
     rumours::{Evidence, Rumour},
     state::{EncodedState, MAX_MEMBERS, Request, SharedState},
@@ -473,12 +471,34 @@ impl Parts {
 
     /// Returns this node's full state, for a state exchange.
     pub(super) fn shared_state(&self) -> SharedState {
-        sharing::whole(&self.partition, &facts!(self, self.clock.latest()))
+        let members = self.engine.states().cloned().collect();
+        let records = self.roster.records().map(|(_, record)| Arc::clone(record)).collect();
+        self.build_state(members, records, self.roster.left().copied().collect())
     }
 
-    /// Returns a state that contains only the entries of the given nodes.
+    /// Returns a state that contains only the entries of the given nodes. Entries are looked up individually, because a
+    /// joining node fetches a large cluster in about a hundred batches.
     pub(super) fn state_of(&self, ids: &BTreeSet<NodeId>) -> SharedState {
-        sharing::part(ids, &self.partition, &facts!(self, self.clock.latest()))
+        let others = ids.iter().filter(|id| **id != self.engine.me().id);
+        let members = others.filter_map(|id| self.roster.member_state(id)).collect();
+        let records = ids.iter().filter_map(|id| self.roster.record(id).cloned()).collect();
+        let left = self.roster.left().filter(|goodbye| ids.contains(&goodbye.life().id));
+        self.build_state(members, records, left.copied().collect())
+    }
+
+    /// Builds a state to send from the given entries. Adds how long each failed or departed member has been absent, and
+    /// this node's standing for partition healing.
+    fn build_state(
+        &self,
+        members: Vec<Member<Peer>>,
+        records: Vec<Arc<Record>>,
+        left: Vec<Goodbye>,
+    ) -> SharedState {
+        let (sender, now) = (self.engine.me(), self.clock.latest());
+        let down = members.iter().filter(|member| member.state() == State::Down).map(Member::id);
+        let away = down.map(|life| (life.id, self.roster.away_for(life, now))).collect();
+        let standing = self.partition.standing(&sender, &self.roster, self.timing.deaf_after(), now);
+        SharedState { sender, members, left, records, standing, away, is_partial: false }
     }
 
     /// Decodes a peer's state, verifying only the metadata records and leave messages that are new to this node.
