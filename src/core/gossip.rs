@@ -3,7 +3,6 @@
 mod action;
 mod challenge;
 mod clock;
-mod codec;
 mod comparing;
 mod coordinates;
 mod course;
@@ -11,7 +10,6 @@ mod detector;
 mod dials;
 mod duplicates;
 mod echoes;
-mod engine;
 mod facts;
 #[cfg(test)]
 mod fixture;
@@ -43,6 +41,7 @@ mod rumours;
 mod settings;
 mod state;
 mod streams;
+mod swim;
 mod timing;
 
 use std::{net::SocketAddr, sync::Arc, time::Instant};
@@ -55,12 +54,12 @@ use self::{
 };
 pub use self::{
     dials::DialUse,
-    engine::Backlog,
     metadata::{MAX_METADATA, MAX_RUMOUR, MetadataError, MetadataTooLarge, decode, encode},
     output::{Dial, Event, ExchangeId, JoinId, KeysId, NoAnswer, Transmit},
     peer::{Peer, PeerError},
     record::{Claimed, LifeProof, ReadRecord, Record, Stamp},
     settings::Settings,
+    swim::foca_adapter::Backlog,
     timing::{REAPED_AFTER, Timing},
 };
 pub use crate::compat::gossip::{FoundingNews, Metadata, Stranger};
@@ -393,18 +392,21 @@ impl Gossip {
 mod tests {
     use std::{collections::BTreeMap, time::Duration};
 
-    use foca::{Codec as _, Header, Member, Message, State};
     use zeroize::Zeroizing;
 
     use super::{
         action::Draft,
         challenge::Challenge,
-        codec::SwimCodec,
         fixture::cluster,
         horizon::Horizon,
         own::Own,
         rumours::{Accusation, Evidence, Rumour},
         state::{MAX_MEMBERS, MAX_VERIFIED, Reply, SharedState},
+        swim::{
+            codec::{self, get_header, put_header, put_member},
+            member::{MemberState, SwimStatus},
+            message::{MessageType, SwimHeader},
+        },
         *,
     };
     use crate::{
@@ -493,8 +495,8 @@ mod tests {
     }
 
     /// Encodes a gossip message from `from` to `to` in the SWIM engine's format.
-    fn message(from: &Gossip, to: &Gossip, updates: Vec<Member<Peer>>, items: Vec<Vec<u8>>) -> Vec<u8> {
-        from.parts.engine.write(to.me(), &Draft { message: Message::Gossip, updates, items })
+    fn message(from: &Gossip, to: &Gossip, updates: Vec<MemberState>, items: Vec<Vec<u8>>) -> Vec<u8> {
+        from.parts.engine.write(to.me(), &Draft { message: MessageType::Gossip, updates, items })
     }
 
     #[test]
@@ -522,11 +524,12 @@ mod tests {
         assert_eq!((a.membership().members.len(), b.membership().members.len()), (2, 2));
         a.leave(now);
         while a.poll_transmit().is_some() {}
-        let header = Header { src: *b.me(), src_incarnation: 0, dst: *a.me(), message: Message::Gossip };
+        let header =
+            SwimHeader { src: *b.me(), src_incarnation: 0, dst: *a.me(), message: MessageType::Gossip };
         let mut packet = Vec::new();
-        SwimCodec.encode_header(&header, &mut packet).unwrap();
+        put_header(&header, &mut packet);
         packet.extend(1_u16.to_be_bytes());
-        SwimCodec.encode_member(&Member::down(*a.me()), &mut packet).unwrap();
+        put_member(&MemberState::down(*a.me()), &mut packet);
         send(&mut a, &packet, b.me().addr(), now);
         assert_eq!(a.me().bump(), 0, "it has renewed itself");
         assert_eq!(a.poll_transmit(), None, "it speaks again");
@@ -538,12 +541,12 @@ mod tests {
     fn a_node_that_has_renewed_itself_says_so_to_those_that_probe_its_former_life() {
         let now = start();
         let (mut a, mut b) = acquainted(now);
-        let dead = message(&b, &a, vec![Member::down(*a.me())], vec![]);
+        let dead = message(&b, &a, vec![MemberState::down(*a.me())], vec![]);
         send(&mut a, &dead, b.me().addr(), now);
         assert_eq!(a.me().bump(), 1);
         // Drop the messages in which the node announces its new generation.
         while a.poll_transmit().is_some() || a.poll_dial().is_some() {}
-        let ping = Draft { message: Message::Ping(3), updates: vec![], items: vec![] };
+        let ping = Draft { message: MessageType::Ping(3), updates: vec![], items: vec![] };
         let ping = b.parts.engine.write(&a.me().reborn(Epoch(1), 0), &ping);
         send(&mut a, &ping, b.me().addr(), now);
         let Some(Transmit { payload, .. }) = a.poll_transmit() else { panic!("it says nothing") };
@@ -567,15 +570,15 @@ mod tests {
                     codec::restore(wire::open(a.parts.link.wire().cluster(), &sent.payload).ok()?.1, b.me())
                 };
                 let headers = sent.iter().filter_map(open);
-                let headers = headers.filter_map(|message| SwimCodec.decode_header(&message[..]).ok());
-                let number = |header: Header<Peer>| {
-                    if let Message::Ping(number) = header.message { Some(number) } else { None }
+                let headers = headers.filter_map(|message| get_header(&mut &message[..]).ok());
+                let number = |header: SwimHeader| {
+                    if let MessageType::Ping(number) = header.message { Some(number) } else { None }
                 };
                 if let Some(number) = headers.into_iter().find_map(number) {
                     break number;
                 }
             };
-            let draft = Draft { message: Message::Ack(ping), updates: vec![], items: vec![item] };
+            let draft = Draft { message: MessageType::Ack(ping), updates: vec![], items: vec![item] };
             let answer = b.parts.engine.write(a.me(), &draft);
             let before = a.counters().refused;
             now += Duration::from_millis(1);
@@ -609,7 +612,7 @@ mod tests {
             b.handle_timeout(now);
             talk(&mut a, &mut b, now);
         }
-        let incarnation = a.parts.roster.member_state(&b.me().id).unwrap().incarnation();
+        let incarnation = a.parts.roster.member_state(&b.me().id).unwrap().incarnation;
         assert!(incarnation > 0, "it has refuted");
     }
 
@@ -640,7 +643,7 @@ mod tests {
         let later = a.me().reborn(Epoch(5), 0);
         let claim = |a: &mut Gossip, own: Option<Own>| {
             let mut state = b.parts.shared_state();
-            state.members = vec![Member::alive(later)];
+            state.members = vec![MemberState::alive(later)];
             let stamp = Stamp { epoch: later.epoch(), version: 1 };
             state.records.extend(own.map(|own| own.record(later.addr(), stamp, metadata("n1")).unwrap()));
             let request =
@@ -649,7 +652,7 @@ mod tests {
             a.me().epoch()
         };
         assert_eq!(claim(&mut a, None), Epoch(1));
-        let update = message(&b, &a, vec![Member::alive(later)], vec![]);
+        let update = message(&b, &a, vec![MemberState::alive(later)], vec![]);
         send(&mut a, &update, b.me().addr(), now);
         assert_eq!(a.me().epoch(), Epoch(1));
         let copy = Own::new(key(1), cluster(), 99, None);
@@ -731,7 +734,7 @@ mod tests {
         for epoch in [Epoch(Epoch::LAST.0 - 1), Epoch::LAST] {
             let claim = a.me().reborn(epoch, u16::MAX);
             let mut state = b.parts.shared_state();
-            state.members = vec![Member::alive(claim)];
+            state.members = vec![MemberState::alive(claim)];
             let (copy, stamp) = (Own::new(key(1), cluster(), 99, None), Stamp { epoch, version: 1 });
             state.records.push(copy.record(claim.addr(), stamp, metadata("n1")).unwrap());
             let request = frame::write(&Request::Exchange(state.encode()));
@@ -747,7 +750,7 @@ mod tests {
         let now = start();
         let (mut a, b) = acquainted(now);
         let record = |number| invented(number, b.me().addr()).1;
-        let alive = |record: &Arc<Record>| Member::alive(record.life().peer());
+        let alive = |record: &Arc<Record>| MemberState::alive(record.life().peer());
         let tell = |a: &mut Gossip, records: Vec<Arc<Record>>| {
             let members = records.iter().map(alive).collect();
             let state = SharedState { records, members, ..b.parts.shared_state() };
@@ -771,7 +774,7 @@ mod tests {
         assert_eq!(a.membership().members.len(), MAX_MEMBERS);
         // Updates about known members are still processed.
         let known = record(5).life().peer();
-        let told = message(&b, &a, vec![Member::down(known)], vec![]);
+        let told = message(&b, &a, vec![MemberState::down(known)], vec![]);
         send(&mut a, &told, b.me().addr(), now);
         let status = a.status(known.id);
         assert_ne!(status, Some(MemberStatus::Alive));
@@ -845,7 +848,7 @@ mod tests {
         let wall = Epoch(1_790_000_000_000);
         node.parts.horizon = Horizon::new(wall, now);
         let (me, far) = (*node.me(), Epoch(Epoch::LAST.0 - 1));
-        let claim = Member::new(me.reborn(far, 0), 0, State::Alive);
+        let claim = MemberState::new(me.reborn(far, 0), 0, SwimStatus::Alive);
         node.carry_out([Action::AnswerClaim(claim)], now);
         assert_eq!(node.me().epoch(), me.epoch());
         let other = Peer::new(machine(2, now).me().id, "10.0.0.2:7946".parse().unwrap(), far, 0);
@@ -866,9 +869,9 @@ mod tests {
         let life = *b.me();
         a.forget(life, now);
         assert_eq!((a.member(life.id), a.membership().members.len()), (None, 1));
-        for state in [State::Alive, State::Down] {
+        for state in [SwimStatus::Alive, SwimStatus::Down] {
             let mut told = machine(3, now).parts.shared_state();
-            told.members.push(Member::new(life, 0, state));
+            told.members.push(MemberState::new(life, 0, state));
             let request = frame::write(&Request::Exchange(told.encode()));
             let request = wire::seal(a.parts.link.wire().cluster(), Kind::Request, &request);
             a.handle_request("10.0.0.3:7946".parse().unwrap(), &mut request.to_vec(), now).unwrap();

@@ -7,8 +7,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use foca::{Member, Message, Timer};
-
 use super::{
     clock::{Tick, Wait},
     output::{Event, JoinId, KeysId},
@@ -16,6 +14,7 @@ use super::{
     record::{Goodbye, LifeProof},
     rumours::{Evidence, Rumour},
     state::Request,
+    swim::{member::MemberState, message::MessageType, timer::SwimTimer},
 };
 use crate::node::NodeId;
 
@@ -25,15 +24,15 @@ pub(super) enum Action {
     /// Starts the next probe immediately.
     Probe,
     /// Applies member states to the SWIM engine.
-    Apply(Vec<Member<Peer>>, Telling),
+    Apply(Vec<MemberState>, Telling),
     /// Adds a newly discovered member unless the member table is full, and gossips it unless the rumour queue is full.
-    Introduce(Member<Peer>),
+    Introduce(MemberState),
     /// Merges the members from another node's state, following the rules in `merging::weigh`.
-    TakeOver(Vec<Member<Peer>>, Telling),
+    TakeOver(Vec<MemberState>, Telling),
     /// Suspects a member that another node's state lists as failed.
-    Doubt(Member<Peer>),
+    Doubt(MemberState),
     /// Handles another node's view of this node, refuting it if necessary.
-    AnswerClaim(Member<Peer>),
+    AnswerClaim(MemberState),
     /// Handles a generation of this node that another process has signed with the same key.
     NoteOther(LifeProof),
     /// Challenges the process at an address to prove that it holds this node's key.
@@ -45,7 +44,9 @@ pub(super) enum Action {
     /// Removes this generation of a node, and all earlier ones, from the membership.
     Forget(Peer),
     /// Fires one of the SWIM engine's timers.
-    RunTimer(Timer<Peer>),
+    RunTimer(SwimTimer),
+    /// Removes a member from the SWIM engine if it is still down.
+    RemoveDown(Peer),
     /// Makes the SWIM engine gossip immediately instead of at its next timer.
     Gossip,
     /// Makes the SWIM engine announce that this node is leaving.
@@ -55,7 +56,7 @@ pub(super) enum Action {
         /// This node's new identity.
         me: Peer,
         /// Members from the other side of a healed partition.
-        there: Vec<Member<Peer>>,
+        there: Vec<MemberState>,
     },
     /// Queues a rumour for dissemination.
     Tell(Rumour),
@@ -98,7 +99,7 @@ pub(super) enum Action {
         /// Sender of the message. Its declarations are ignored unless it is an active member.
         from: Peer,
         /// Members that the sender declares failed.
-        verdicts: Vec<Member<Peer>>,
+        verdicts: Vec<MemberState>,
     },
     /// Records direct contact with a node, after its message has been processed.
     NoteContact(Peer),
@@ -188,9 +189,9 @@ pub(super) enum Purpose {
 /// A SWIM message built outside the engine, for features that the engine lacks. It must fit in one datagram.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Draft {
-    pub(super) message: Message<Peer>,
+    pub(super) message: MessageType,
     /// Membership updates.
-    pub(super) updates: Vec<Member<Peer>>,
+    pub(super) updates: Vec<MemberState>,
     /// Encoded items piggybacked after the updates.
     pub(super) items: Vec<Vec<u8>>,
 }
@@ -198,17 +199,17 @@ pub(super) struct Draft {
 impl Draft {
     /// Returns an empty gossip message, which only announces the sender's identity.
     pub(super) fn header() -> Self {
-        Self { message: Message::Gossip, updates: vec![], items: vec![] }
+        Self { message: MessageType::Gossip, updates: vec![], items: vec![] }
     }
 
     /// Returns a gossip message with one membership update.
-    pub(super) fn update(member: Member<Peer>) -> Self {
-        Self { message: Message::Gossip, updates: vec![member], items: vec![] }
+    pub(super) fn update(member: MemberState) -> Self {
+        Self { message: MessageType::Gossip, updates: vec![member], items: vec![] }
     }
 
     /// Returns a gossip message with one piggybacked item.
     pub(super) fn item(item: Vec<u8>) -> Self {
-        Self { message: Message::Gossip, updates: vec![], items: vec![item] }
+        Self { message: MessageType::Gossip, updates: vec![], items: vec![item] }
     }
 }
 

@@ -6,17 +6,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use foca::Timer;
 use rand::{RngExt as _, rngs::StdRng};
 
-use super::peer::Peer;
+use super::{peer::Peer, swim::timer::SwimTimer};
 use crate::node::NodeId;
 
 /// A timer event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Tick {
     /// One of the SWIM engine's timers.
-    Swim(Timer<Peer>),
+    Swim(SwimTimer),
     /// Dials the next batch of addresses in the current join round.
     Widen,
     /// Starts a new join round if this node is alone.
@@ -70,15 +69,10 @@ impl Tick {
     /// indirect stage to run before the next probe, even if both are late.
     fn rank(&self) -> u8 {
         match self {
-            Self::Swim(Timer::SendIndirectProbe { .. }) => 0,
-            Self::Swim(Timer::ProbeRandomMember(_)) => 1,
-            Self::Swim(Timer::ChangeSuspectToDown { .. }) | Self::Verdict(_) | Self::Sentence { .. } => 2,
-            Self::Swim(
-                Timer::PeriodicAnnounce(_)
-                | Timer::PeriodicAnnounceDown(_)
-                | Timer::PeriodicGossip(_)
-                | Timer::RemoveDown(_),
-            ) => 3,
+            Self::Swim(SwimTimer::AckTimeout { .. }) => 0,
+            Self::Swim(SwimTimer::NextProbe { .. }) => 1,
+            Self::Verdict(_) | Self::Sentence { .. } => 2,
+            Self::Swim(SwimTimer::Gossip { .. }) => 3,
             Self::Widen
             | Self::JoinRound
             | Self::Heal

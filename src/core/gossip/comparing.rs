@@ -8,11 +8,11 @@ use rand::{rngs::StdRng, seq::IndexedRandom as _};
 use super::{
     action::Action,
     clock::{Chain, Tick, Wait},
-    engine::Backlog,
     facts::Facts,
     peer::Peer,
     roster::Roster,
     state::{self, EntryHash, MAX_TOLD_AT_ONCE, Reply},
+    swim::foca_adapter::Backlog,
     timing::Timing,
 };
 use crate::node::NodeId;

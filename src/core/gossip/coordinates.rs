@@ -4,10 +4,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use foca::Message;
 use rand::{RngExt as _, rngs::StdRng};
 
-use super::{codec::put_item, engine::Sent, peer::Peer, rumours::Rumour};
+use super::{
+    peer::Peer,
+    rumours::Rumour,
+    swim::{codec::put_item, foca_adapter::Sent, message::MessageType},
+};
 use crate::{
     membership::{Coordinate, DIMENSIONS, distance},
     node::NodeId,
@@ -153,7 +156,7 @@ impl Coordinates {
     pub(super) fn append_to(&mut self, sent: &mut Sent) {
         let fits = sent.bytes.len() + 2 + 1 + Coordinate::LEN <= MAX_PAYLOAD;
         if fits
-            && matches!(sent.header.message, Message::Ack(_))
+            && matches!(sent.header.message, MessageType::Ack(_))
             && let Some(own) = self.tell(&sent.to)
         {
             put_item(&Rumour::Coordinate(sent.to, own).encode(), &mut sent.bytes);

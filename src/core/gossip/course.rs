@@ -4,17 +4,14 @@
 use std::{collections::BTreeSet, net::SocketAddr, time::Instant};
 
 use bytes::Bytes;
-use foca::{Member, Message, State};
 use rand::seq::IteratorRandom as _;
 
 use super::{
     Gossip,
     action::{Action, Draft, Purpose, Question, Telling},
     clock::{Lateness, Tick, Wait},
-    codec::restore,
     comparing::{self, Rest, Scheduled, room_for_rumours},
     detector::{Transport, turns::turn},
-    engine::Stage,
     facts::facts,
     frame,
     joining::DialEnd,
@@ -29,6 +26,12 @@ use super::{
     rumours::{Evidence, Rumour},
     state::{self, Enclosed, EntryHash, Reply, Request, SILENT, SharedState},
     streams::{Asked, GIVEN_UP},
+    swim::{
+        codec::restore,
+        foca_adapter::Stage,
+        member::{MemberState, SwimStatus},
+        message::MessageType,
+    },
 };
 use crate::{
     node::NodeId,
@@ -103,8 +106,9 @@ impl Gossip {
         packet.items().for_each(|item| self.parts.link.echoes().take(src.addr(), item));
         // A peer that considers this node failed may be on the other side of a healed partition. A state exchange
         // decides which side rejoins, and also corrects this node if it alone was out of date.
-        let undead = (packet.header.message == Message::TurnUndead).then(|| Action::exchange(src.addr()));
-        if let Some(answer) = undead.or_else(|| self.parts.answer_forgotten(src)) {
+        let exchange =
+            (packet.header.message == MessageType::DeclaredDown).then(|| Action::exchange(src.addr()));
+        if let Some(answer) = exchange.or_else(|| self.parts.answer_forgotten(src)) {
             return self.carry_out([answer], now);
         }
         let is_shown_well = matches!(
@@ -116,8 +120,8 @@ impl Gossip {
         let facts = facts!(self.parts, now);
         let round_trip = self.parts.detector.note_received(&packet.header, transport, &facts, &mut out);
         self.parts.agenda.put_first(out);
-        let is_mine = |update: &Member<Peer>| update.id().id == me.id;
-        let fate = |update: &Member<Peer>| self.parts.fate(update, now);
+        let is_mine = |update: &MemberState| update.peer.id == me.id;
+        let fate = |update: &MemberState| self.parts.fate(update, now);
         let (mut sifted, verdicts) = packet.sift(fate);
         if sifted.has_unproven {
             let mut out = Vec::new();
@@ -128,10 +132,12 @@ impl Gossip {
             self.parts.link.count_refused();
             return self.parts.pump(now);
         }
-        let introduces = |update: &&Member<Peer>| {
-            update.state() == State::Alive && !is_mine(update) && !self.parts.roster.knows(&update.id().id)
+        let introduces = |update: &&MemberState| {
+            update.status == SwimStatus::Alive
+                && !is_mine(update)
+                && !self.parts.roster.knows(&update.peer.id)
         };
-        let mut strangers: Vec<_> = sifted.updates.iter().filter(introduces).cloned().collect();
+        let mut strangers: Vec<_> = sifted.updates.iter().filter(introduces).copied().collect();
         if self.parts.roster.is_full() && !strangers.is_empty() {
             (sifted, strangers) = (packet.header_only(), vec![]);
         }

@@ -20,7 +20,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use foca::{Header, Member, Message, State, Timer};
 use rand::rngs::StdRng;
 
 use self::{
@@ -40,12 +39,17 @@ pub(super) use self::{
 use super::{
     action::{Action, Draft, Judge, Purpose, Question, Source, Suspect, Telling},
     clock::{Tick, Wait},
-    engine::Sent,
     facts::Facts,
     output::NoAnswer,
     peer::Peer,
     roster::{Change, Life, Roster},
     rumours::{Accusation, Evidence, Rumour},
+    swim::{
+        foca_adapter::Sent,
+        member::{MemberState, SwimStatus},
+        message::{MessageType, SwimHeader},
+        timer::SwimTimer,
+    },
     timing::Timing,
 };
 use crate::node::NodeId;
@@ -116,7 +120,7 @@ impl Detector {
             Source::Check => {}
         }
         if is_announced {
-            announce(&Member::new(accused, incarnation, State::Suspect), facts, out);
+            announce(&MemberState::new(accused, incarnation, SwimStatus::Suspect), facts, out);
         }
         self.plan_verdict(&accused.id, facts, out);
     }
@@ -149,7 +153,7 @@ impl Detector {
         let Accusation { from, accused, incarnation, .. } = said;
         let me = facts.me();
         if accused == me {
-            let suspect = Member::new(me, incarnation, State::Suspect);
+            let suspect = MemberState::new(me, incarnation, SwimStatus::Suspect);
             return out.push(Action::Apply(vec![suspect], Telling::Aloud));
         }
         let is_present = !matches!(facts.roster.state(&accused), Life::Unknown | Life::Other);
@@ -215,7 +219,7 @@ impl Detector {
             return self.begin_again(id, facts, rng, out);
         }
         if self.cases.remove(&id).is_some_and(|case| case.is_announced) && !unshared {
-            announce(&Member::new(accused, incarnation, State::Down), facts, out);
+            announce(&MemberState::new(accused, incarnation, SwimStatus::Down), facts, out);
         }
         let judge = if is_alone { Judge::CutOff } else { Judge::Connected };
         out.push(Action::Condemn { accused, incarnation, judge });
@@ -248,8 +252,8 @@ impl Detector {
     ) {
         let Some(known) = facts.roster.active_state(accused) else { return };
         // The request does not include the suspect's address, so use the locally known one.
-        let accused = *known.id();
-        if known.incarnation() > incarnation {
+        let accused = known.peer;
+        if known.incarnation > incarnation {
             return out.push(Action::Send(asker, Draft::update(known)));
         }
         if !self.checks.try_begin(accused, asker, facts.now) {
@@ -276,10 +280,10 @@ impl Detector {
         let heard = facts.roster.heard(id);
         let answered = heard.is_some_and(|heard| heard.life == accused && heard.at >= since);
         if answered && evidence == Evidence::Silent {
-            let tell = |asker| Action::Send(asker, Draft::update(known.clone()));
+            let tell = |asker| Action::Send(asker, Draft::update(known));
             return out.extend(askers.into_iter().map(tell));
         }
-        let incarnation = known.incarnation();
+        let incarnation = known.incarnation;
         out.push(Action::Suspect(Suspect { accused, incarnation, evidence, source: Source::Check }));
         let said = Accusation { from: facts.me().id, accused, incarnation, evidence };
         let item = Rumour::Accused(said).encode();
@@ -318,7 +322,7 @@ impl Detector {
             && !self.speech.has_spoken(&target, sent, facts)
             && let Some(known) = facts.roster.active_state(&target)
         {
-            let (incarnation, evidence) = (known.incarnation(), Evidence::Refused);
+            let (incarnation, evidence) = (known.incarnation, Evidence::Refused);
             let suspect = Suspect { accused: target, incarnation, evidence, source: Source::Probe };
             out.push(Action::Suspect(suspect));
         }
@@ -327,8 +331,8 @@ impl Detector {
     /// Handles another node's declaration that an active member has failed. That node may have been partitioned from
     /// the member or from the whole cluster, so the declaration is applied only after the member has been suspect here
     /// for long enough to refute.
-    pub(super) fn hear_verdict(&mut self, verdict: &Member<Peer>, facts: &Facts<'_>, out: &mut Vec<Action>) {
-        let (accused, incarnation) = (*verdict.id(), verdict.incarnation());
+    pub(super) fn hear_verdict(&mut self, verdict: &MemberState, facts: &Facts<'_>, out: &mut Vec<Action>) {
+        let (accused, incarnation) = (verdict.peer, verdict.incarnation);
         if self.is_doubted(&accused) {
             return;
         }
@@ -357,7 +361,7 @@ impl Detector {
     ) {
         self.sentenced.remove(&accused.id);
         if facts.roster.state(accused).suspect_since(incarnation).is_some() && !self.is_doubted(accused) {
-            let down = Member::new(*accused, incarnation, State::Down);
+            let down = MemberState::new(*accused, incarnation, SwimStatus::Down);
             out.push(Action::Apply(vec![down], Telling::Aloud));
         }
     }
@@ -384,7 +388,7 @@ impl Detector {
     /// Records a received SWIM message. Returns the round-trip time if it is the first UDP ack for the current probe.
     pub(super) fn note_received(
         &mut self,
-        header: &Header<Peer>,
+        header: &SwimHeader,
         transport: Transport,
         facts: &Facts<'_>,
         out: &mut Vec<Action>,
@@ -392,7 +396,7 @@ impl Detector {
         let round_trip = self.probes.note_answer(header, transport, facts.now);
         self.probes.relay(header, facts.timing, out);
         let last = self.probes.reached().map(|(_, sent)| sent);
-        let begins = matches!(header.message, Message::Ping(_)) && turns::is_due(last, facts);
+        let begins = matches!(header.message, MessageType::Ping(_)) && turns::is_due(last, facts);
         out.extend(begins.then_some(Action::Probe));
         round_trip
     }
@@ -443,7 +447,7 @@ impl Detector {
 
     /// Returns the actual delay for a timer that foca requested after `wait`. Probe timers take longer if local health
     /// is poor or the network is slow.
-    pub(super) fn pace(&self, timer: &Timer<Peer>, wait: Duration, timing: &Timing) -> Wait {
+    pub(super) fn pace(&self, timer: &SwimTimer, wait: Duration, timing: &Timing) -> Wait {
         self.probes.pace(timer, wait, self.health, timing)
     }
 

@@ -9,10 +9,12 @@ use std::{
 };
 
 use bytes::Buf as _;
-use foca::{Codec as _, Message};
 use sha2::{Digest as _, Sha256};
 
-use super::codec::{SHORTENED, SwimCodec, put_item};
+use super::swim::{
+    codec::{SHORTENED, get_header, put_item},
+    message::MessageType,
+};
 use crate::wire::MAX_PAYLOAD;
 
 /// Type tags of the cookie and echo items. They share their numbering with the tags in `rumours`.
@@ -209,41 +211,44 @@ fn whole(message: &[u8]) -> Vec<u8> {
 
 /// Returns true for a relayed indirect probe or ack. These necessarily go to a third node, at the address that it
 /// advertises as a member.
-fn is_relayed(message: &[u8]) -> bool {
-    let header = SwimCodec.decode_header(message);
+fn is_relayed(mut message: &[u8]) -> bool {
+    let header = get_header(&mut message);
     header.is_ok_and(|header| {
-        matches!(header.message, Message::IndirectPing { .. } | Message::ForwardedAck { .. })
+        matches!(header.message, MessageType::IndirectPing { .. } | MessageType::ForwardedAck { .. })
     })
 }
 
-fn is_ping(message: &[u8]) -> bool {
-    let header = SwimCodec.decode_header(message);
-    header.is_ok_and(|header| matches!(header.message, Message::Ping(_)))
+fn is_ping(mut message: &[u8]) -> bool {
+    let header = get_header(&mut message);
+    header.is_ok_and(|header| matches!(header.message, MessageType::Ping(_)))
 }
 
 /// Returns a message's header followed by an empty update list.
 fn bare(message: &[u8]) -> Option<Vec<u8>> {
     let mut rest = message;
-    SwimCodec.decode_header(&mut rest).ok()?;
+    get_header(&mut rest).ok()?;
     let head = &message[..message.len() - rest.remaining()];
     Some([head, &[0, 0]].concat())
 }
 
 #[cfg(test)]
 mod tests {
-    use foca::Header;
-
     use super::*;
-    use crate::gossip::{fixture::peer, packet::Packet};
+    use crate::gossip::{
+        fixture::peer,
+        packet::Packet,
+        swim::{codec::put_header, message::SwimHeader},
+    };
 
     const ENVELOPE: usize = 40;
     /// Number of bytes by which a datagram is longer than its message.
     const OVERHEAD: usize = ENVELOPE - SHORTENED;
 
     fn message(more: usize) -> Vec<u8> {
-        let header = Header { src: peer(1), src_incarnation: 0, dst: peer(2), message: Message::Ping(1) };
+        let header =
+            SwimHeader { src: peer(1), src_incarnation: 0, dst: peer(2), message: MessageType::Ping(1) };
         let mut bytes = Vec::new();
-        SwimCodec.encode_header(&header, &mut bytes).unwrap();
+        put_header(&header, &mut bytes);
         bytes.extend([0, 0]);
         if more > 0 {
             put_item(&vec![77; more], &mut bytes);

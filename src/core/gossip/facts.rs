@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{engine::Engine, horizon::Horizon, peer::Peer, roster::Roster, timing::Timing};
+use super::{horizon::Horizon, peer::Peer, roster::Roster, swim::foca_adapter::Engine, timing::Timing};
 
 /// A read-only view of the cluster at one instant, shared with the gossip components.
 #[derive(Clone, Copy)]

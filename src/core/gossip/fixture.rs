@@ -5,16 +5,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use foca::{Member, State};
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use super::{
-    engine::Engine,
     facts::Facts,
     horizon::Horizon,
     peer::Peer,
     record::{Goodbye, Reader, Record, Stamp},
     roster::Roster,
+    swim::{
+        foca_adapter::Engine,
+        member::{MemberState, SwimStatus},
+    },
     timing::Timing,
 };
 use crate::{
@@ -70,12 +72,12 @@ impl View {
             Engine::new(peer(1), &timing, StdRng::seed_from_u64(2), Reader::new(cluster(), Record::read));
         let roster = Roster::new(peer(1).id);
         let mut view = Self { engine, roster, timing, now, horizon, is_settling: false };
-        numbers.into_iter().for_each(|number| view.apply(Member::alive(peer(number))));
+        numbers.into_iter().for_each(|number| view.apply(MemberState::alive(peer(number))));
         view
     }
 
     /// Applies a member state to the SWIM engine and updates the member table.
-    pub(super) fn apply(&mut self, member: Member<Peer>) {
+    pub(super) fn apply(&mut self, member: MemberState) {
         self.engine.apply(member, super::action::Telling::Quiet);
         while self.engine.poll_output().is_some() {}
         let touched = self.engine.take_touched();
@@ -84,7 +86,7 @@ impl View {
 
     /// Marks a member as suspect.
     pub(super) fn suspect(&mut self, number: u8, incarnation: u16) {
-        self.apply(Member::new(peer(number), incarnation, State::Suspect));
+        self.apply(MemberState::new(peer(number), incarnation, SwimStatus::Suspect));
     }
 
     /// Records direct contact with a member.

@@ -11,14 +11,12 @@ use std::{
 
 use arbitrary::{Result, Unstructured};
 use bytes::BufMut as _;
-use foca::{Codec as _, Header, Member, Message, State};
 use rand::{SeedableRng as _, rngs::StdRng};
 use zeroize::Zeroizing;
 
 use super::{
     ExchangeId, Gossip, NoAnswer, Peer, Settings, Timing,
     challenge::Challenge,
-    codec::{CodecError, SwimCodec, put_item, restore, shorten},
     frame::{self, FrameError},
     leaving,
     metadata::{MAX_METADATA, decode as decode_metadata, encode as encode_metadata},
@@ -28,6 +26,11 @@ use super::{
     record::{Goodbye, Reader, Record, Stamp},
     rumours::{self, Accusation, Evidence, Rumour},
     state::{Enclosed, EncodedState, Majority, Reply, Request, SharedState, Standing},
+    swim::{
+        codec::{get_header, get_member, put_header, put_item, put_member, restore, shorten},
+        member::{MemberState, SwimStatus},
+        message::{MessageType, SwimHeader},
+    },
 };
 use crate::{
     membership::{FoundingNews, Metadata},
@@ -46,15 +49,15 @@ const MENTION: usize = NodeId::LEN;
 /// shortening a message's destination is lossless.
 pub(crate) fn swim(data: &[u8]) {
     let mut rest = data;
-    if let Ok(header) = SwimCodec.decode_header(&mut rest) {
+    if let Ok(header) = get_header(&mut rest) {
         let mut written = Vec::new();
-        assert_eq!(SwimCodec.encode_header(&header, &mut written), Ok::<(), CodecError>(()));
+        put_header(&header, &mut written);
         assert_eq!(written, data[..data.len() - rest.len()]);
     }
     let mut rest = data;
     let mut written = Vec::new();
-    while let Ok(member) = SwimCodec.decode_member(&mut rest) {
-        SwimCodec.encode_member(&member, &mut written).expect("a vector has room");
+    while let Ok(member) = get_member(&mut rest) {
+        put_member(&member, &mut written);
     }
     assert!(data.starts_with(&written));
     if let Some(whole) = restore(data, &me()).filter(|whole| !whole.is_empty() && matches!(whole[24], 4 | 6))
@@ -175,10 +178,10 @@ fn peer(u: &mut Unstructured<'_>) -> Result<Peer> {
     Ok(Peer::new(id(number), addr(at), Epoch(epoch), bump))
 }
 
-fn member(u: &mut Unstructured<'_>) -> Result<Member<Peer>> {
+fn member(u: &mut Unstructured<'_>) -> Result<MemberState> {
     let incarnation = *u.choose(&[0, 0, 0, 1, 2, u16::MAX - 1, u16::MAX])?;
-    let state = *u.choose(&[State::Alive, State::Suspect, State::Down])?;
-    Ok(Member::new(peer(u)?, incarnation, state))
+    let state = *u.choose(&[SwimStatus::Alive, SwimStatus::Suspect, SwimStatus::Down])?;
+    Ok(MemberState::new(peer(u)?, incarnation, state))
 }
 
 fn some<T>(
@@ -261,28 +264,28 @@ fn evidence(u: &mut Unstructured<'_>) -> Result<Evidence> {
 fn message(u: &mut Unstructured<'_>, to: Peer) -> Result<Vec<u8>> {
     let probe_number = u.arbitrary()?;
     let message = match u.int_in_range(1..=11)? {
-        1 => Message::Ping(probe_number),
-        2 => Message::Ack(probe_number),
-        3 => Message::PingReq { target: peer(u)?, probe_number },
-        4 => Message::IndirectPing { origin: peer(u)?, probe_number },
-        5 => Message::IndirectAck { target: peer(u)?, probe_number },
-        6 => Message::ForwardedAck { origin: peer(u)?, probe_number },
-        7 => Message::Announce,
-        8 => Message::Feed,
-        9 => Message::Gossip,
-        10 => Message::Broadcast,
-        _ => Message::TurnUndead,
+        1 => MessageType::Ping(probe_number),
+        2 => MessageType::Ack(probe_number),
+        3 => MessageType::PingReq { target: peer(u)?, probe_number },
+        4 => MessageType::IndirectPing { origin: peer(u)?, probe_number },
+        5 => MessageType::IndirectAck { target: peer(u)?, probe_number },
+        6 => MessageType::ForwardedAck { origin: peer(u)?, probe_number },
+        7 => MessageType::Announce,
+        8 => MessageType::Feed,
+        9 => MessageType::Gossip,
+        10 => MessageType::Broadcast,
+        _ => MessageType::DeclaredDown,
     };
     let dst = if u.ratio(15, 16)? { to } else { peer(u)? };
-    let header = Header { src: peer(u)?, src_incarnation: u.arbitrary()?, dst, message };
+    let header = SwimHeader { src: peer(u)?, src_incarnation: u.arbitrary()?, dst, message };
     let mut out = Vec::new();
-    SwimCodec.encode_header(&header, &mut out).expect("a vector has room");
+    put_header(&header, &mut out);
     let updates = some(u, 6, member)?;
     // Occasionally write a wrong count.
     let count = if u.ratio(31, 32)? { u16::try_from(updates.len()).unwrap_or(0) } else { u.arbitrary()? };
     out.put_u16(count);
     for update in updates {
-        SwimCodec.encode_member(&update, &mut out).expect("a vector has room");
+        put_member(&update, &mut out);
     }
     for item in some(u, 3, item)? {
         out.put_u16(u16::try_from(item.len()).unwrap_or(0));
@@ -502,9 +505,9 @@ impl Victim {
         let (kind, payload) = wire::open(&cluster(), &reply).expect("it was sealed here");
         assert!(kind == Kind::Reply && frame::read::<Reply>(payload).is_ok());
         let me = *self.gossip.me();
-        let header = Header { src: stranger, src_incarnation: 0, dst: me, message: Message::Ping(7) };
+        let header = SwimHeader { src: stranger, src_incarnation: 0, dst: me, message: MessageType::Ping(7) };
         let mut ping = Vec::new();
-        SwimCodec.encode_header(&header, &mut ping).expect("a vector has room");
+        put_header(&header, &mut ping);
         ping.put_u16(0);
         put_item(&Rumour::Metadata(stranger, record).encode(), &mut ping);
         self.datagram(stranger.addr(), Kind::Swim, &shorten(&ping));

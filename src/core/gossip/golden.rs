@@ -6,13 +6,14 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use zeroize::Zeroizing;
 
 use super::{
-    Gossip, NoAnswer, Record, Settings, Timing, codec,
+    Gossip, NoAnswer, Record, Settings, Timing,
     fixture::{cluster, peer, start},
     frame, leaving,
     packet::Packet,
     peer::get_life,
     protocol::{self, PROBE},
     state::{EncodedState, Reply, Request},
+    swim::codec,
 };
 use crate::{
     bootstrap::{Body, Message, protocols::Mismatch},

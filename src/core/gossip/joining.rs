@@ -406,7 +406,10 @@ mod tests {
     use rand::SeedableRng as _;
 
     use super::*;
-    use crate::gossip::fixture::{View, peer, start};
+    use crate::gossip::{
+        fixture::{View, peer, start},
+        swim::member::MemberState,
+    };
 
     fn addr(port: u16) -> SocketAddr {
         ([10, 0, 0, 1], port).into()
@@ -501,7 +504,7 @@ mod tests {
     #[test]
     fn a_failed_member_and_a_seed_that_is_no_member_are_missing() {
         let mut view = View::of([2]);
-        view.apply(foca::Member::down(peer(2)));
+        view.apply(MemberState::down(peer(2)));
         let mut joining = Joining::new(peer(1).addr(), vec![]);
         joining.set_seeds([peer(1).addr(), addr(9)]);
         let mut dialled = BTreeSet::new();

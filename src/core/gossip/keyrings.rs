@@ -62,7 +62,7 @@ impl Keyrings {
     ) -> KeysId {
         let id = KeysId(self.next_question);
         self.next_question += 1;
-        let members = facts.engine.states().map(|member| *member.id());
+        let members = facts.engine.states().map(|member| member.peer);
         let members: Vec<_> = members.filter(|peer| !facts.roster.has_left(peer)).collect();
         self.questions.insert(id, KeysQuestion { outstanding: members.len(), answers: Vec::new() });
         for peer in members {

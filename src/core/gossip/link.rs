@@ -11,7 +11,6 @@ use bytes::Bytes;
 
 use super::{
     action::Purpose,
-    codec::shorten,
     dials::{CONNECT_WITHIN, DialUse, Dials, Waiting},
     echoes::Echoes,
     frame,
@@ -20,6 +19,7 @@ use super::{
     retry::{Again, Unanswered},
     state::Reply,
     streams::{Asked, Ended},
+    swim::codec::shorten,
 };
 use crate::{
     bootstrap::protocols::Mismatch,

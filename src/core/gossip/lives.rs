@@ -9,7 +9,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use foca::{Header, Identity as _, Member, Message, State, Timer};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::{
@@ -30,6 +29,10 @@ use super::{
     roster::Life,
     rumours::{self, Rumour},
     state::{Reply, Request, SharedState},
+    swim::{
+        member::{MemberState, SwimStatus},
+        message::{MessageType, SwimHeader},
+    },
 };
 use crate::{
     membership::MemberStatus,
@@ -54,8 +57,8 @@ pub(super) enum Told {
 impl Parts {
     /// Handles a peer's view of this node. The SWIM engine refutes suspicions about the current generation. A later
     /// generation means that this node's state was rolled back, or that another process uses its id.
-    pub(super) fn answer_claim(&mut self, claim: Member<Peer>, out: &mut Vec<Action>, now: Instant) {
-        let (theirs, state) = (*claim.id(), claim.state());
+    pub(super) fn answer_claim(&mut self, claim: MemberState, out: &mut Vec<Action>, now: Instant) {
+        let (theirs, state) = (claim.peer, claim.status);
         if !self.horizon.reaches(theirs.epoch(), now) {
             return self.link.count_refused();
         }
@@ -64,12 +67,12 @@ impl Parts {
         // Another process used this same generation at a different address, and peers would keep sending to that
         // address.
         let is_taken = is_present && theirs.addr() != me.addr();
-        if is_taken || (theirs.epoch() == me.epoch() && theirs.win_addr_conflict(&me)) {
+        if is_taken || (theirs.epoch() == me.epoch() && theirs.is_later_than(&me)) {
             self.outlive(theirs.epoch());
         } else if is_present {
             self.engine.apply(claim, Telling::Aloud);
         }
-        if theirs.addr() != me.addr() && theirs.epoch() != me.epoch() && state != State::Down {
+        if theirs.addr() != me.addr() && theirs.epoch() != me.epoch() && state != SwimStatus::Down {
             // This is either this node's former address or a running duplicate. A challenge shows which.
             out.push(Action::Challenge(theirs.addr()));
         }
@@ -86,7 +89,7 @@ impl Parts {
         if is_foreign {
             out.push(Action::Emit(Event::ForeignLife(false)));
         }
-        let is_later = life.win_addr_conflict(&me);
+        let is_later = life.is_later_than(&me);
         if is_later {
             let (instance, quiet) = (proof.claimed().instance, self.timing.probe_period * QUIET_PERIODS);
             match self.own.duplicates.weigh(instance, life.epoch(), quiet, now) {
@@ -116,11 +119,11 @@ impl Parts {
 
     /// Restarts the SWIM engine as `me`, with the currently active members plus those in `there`. Members that this
     /// node considered failed are dropped, because it was partitioned from them at the time.
-    pub(super) fn renew(&mut self, me: Peer, there: Vec<Member<Peer>>, out: &mut Vec<Action>, now: Instant) {
+    pub(super) fn renew(&mut self, me: Peer, there: Vec<MemberState>, out: &mut Vec<Action>, now: Instant) {
         let rng = StdRng::seed_from_u64(self.clock.rng().random());
         // A peer's member list is not enough: each generation must be proven by its own node's signature.
-        let may = |member: &Member<Peer>| {
-            self.roster.is_proven(member.id()) && !self.roster.is_forgotten(member.id())
+        let may = |member: &MemberState| {
+            self.roster.is_proven(&member.peer) && !self.roster.is_forgotten(&member.peer)
         };
         let there = there.into_iter().filter(may).collect();
         self.clock.forget_engine();
@@ -209,20 +212,20 @@ impl Parts {
 
     /// Returns true if any third node that a message asks this node to contact has proven its address with a signed
     /// record. Otherwise a sender could direct traffic to arbitrary hosts.
-    pub(super) fn are_known(&self, header: &Header<Peer>) -> bool {
+    pub(super) fn are_known(&self, header: &SwimHeader) -> bool {
         match &header.message {
-            Message::PingReq { target: peer, .. }
-            | Message::IndirectAck { target: peer, .. }
-            | Message::ForwardedAck { origin: peer, .. } => self.roster.is_proven(peer),
+            MessageType::PingReq { target: peer, .. }
+            | MessageType::IndirectAck { target: peer, .. }
+            | MessageType::ForwardedAck { origin: peer, .. } => self.roster.is_proven(peer),
             // Any reply goes only to the sender.
-            Message::IndirectPing { .. }
-            | Message::Ping(_)
-            | Message::Ack(_)
-            | Message::Gossip
-            | Message::Broadcast
-            | Message::TurnUndead => true,
+            MessageType::IndirectPing { .. }
+            | MessageType::Ping(_)
+            | MessageType::Ack(_)
+            | MessageType::Gossip
+            | MessageType::Broadcast
+            | MessageType::DeclaredDown => true,
             // Agents never send these messages, and the reply to an announcement is large.
-            Message::Announce | Message::Feed => false,
+            MessageType::Announce | MessageType::Feed => false,
         }
     }
 
@@ -241,7 +244,7 @@ impl Parts {
     /// Returns, for a sender whose generation an operator has removed, a message that declares it down so that it
     /// rejoins in a new generation.
     pub(super) fn answer_forgotten(&self, life: Peer) -> Option<Action> {
-        let answer = || Action::Send(life, Draft::update(Member::down(life)));
+        let answer = || Action::Send(life, Draft::update(MemberState::down(life)));
         self.roster.is_forgotten(&life).then(answer)
     }
 
@@ -253,7 +256,7 @@ impl Parts {
             self.agenda.put_first([told]);
             return None;
         }
-        state.members.retain(|member| !self.roster.is_forgotten(member.id()));
+        state.members.retain(|member| !self.roster.is_forgotten(&member.peer));
         self.leave_out_reaped(&mut state);
         Some(state)
     }
@@ -273,7 +276,7 @@ impl Parts {
         let is_news = |id: &NodeId| !self.roster.knows(id) && !self.partition.is_voter(id);
         let over = state.away.iter().filter(|(id, away)| *away >= reaped && is_news(id));
         let over: BTreeSet<_> = over.map(|(id, _)| *id).collect();
-        state.members.retain(|member| !over.contains(&member.id().id));
+        state.members.retain(|member| !over.contains(&member.peer.id));
     }
 
     /// Records how long members have been absent according to a peer, and checks whether they can be reaped.
@@ -298,7 +301,7 @@ impl Parts {
         } else if self.partition.is_voter(&life.id) {
             self.clock.schedule(now + self.timing.first_reaping() / 24, Tick::Reap(life));
         } else {
-            out.push(Action::RunTimer(Timer::RemoveDown(life)));
+            out.push(Action::RemoveDown(life));
         }
     }
 
@@ -365,7 +368,7 @@ impl Parts {
         }
         // This state is from an earlier generation of the sender, which has since corrected it or will do so from this
         // node's reply.
-        if self.roster.peer(&sender.id).is_some_and(|known| known.win_addr_conflict(&sender)) {
+        if self.roster.peer(&sender.id).is_some_and(|known| known.is_later_than(&sender)) {
             return Told::Peer;
         }
         let Some(mut state) = self.believe(state, now) else { return Told::Peer };
@@ -386,10 +389,10 @@ impl Parts {
         if tells_of_itself && room_for_rumours(self.engine.backlog()) > 0 {
             out.push(Action::TellMetadata(sender));
         }
-        out.push(Action::Introduce(Member::new(sender, 0, State::Alive)));
+        out.push(Action::Introduce(MemberState::new(sender, 0, SwimStatus::Alive)));
         let (mine, others): (Vec<_>, Vec<_>) =
-            members.into_iter().partition(|member| member.id().id == me.id);
-        let others = others.into_iter().filter(|member| self.roster.is_proven(member.id())).collect();
+            members.into_iter().partition(|member| member.peer.id == me.id);
+        let others = others.into_iter().filter(|member| self.roster.is_proven(&member.peer)).collect();
         out.extend([Action::TakeOver(others, telling), Action::NoteAway(away)]);
         out.extend(mine.into_iter().take(1).map(Action::AnswerClaim));
         self.agenda.put_first(out);

@@ -1,13 +1,11 @@
 //! The rules for merging a peer's member list into the local one.
 
-use foca::{Member, State};
-
 use super::{
     action::{Action, Telling},
     clock::{Tick, Wait},
     comparing::room_for_rumours,
     facts::Facts,
-    peer::Peer,
+    swim::member::{MemberState, SwimStatus},
 };
 
 /// Maximum number of members dialled per merge because the peer lists them as alive while this node considers them
@@ -23,7 +21,7 @@ const MAX_DOUBTED: usize = 32;
 /// Merges the members from a peer's state. If `telling` allows it, gossips as many updates as the rumour queue has room
 /// for.
 pub(super) fn take_over(
-    theirs: Vec<Member<Peer>>,
+    theirs: Vec<MemberState>,
     telling: Telling,
     facts: &Facts<'_>,
     out: &mut Vec<Action>,
@@ -34,7 +32,7 @@ pub(super) fn take_over(
         if updates.len() == MAX_CHANGED {
             break;
         }
-        let ours = facts.roster.member_state(&member.id().id);
+        let ours = facts.roster.member_state(&member.peer.id);
         if ours.is_none() {
             match room.checked_sub(1) {
                 Some(left) => room = left,
@@ -48,7 +46,7 @@ pub(super) fn take_over(
         match weigh(&member, ours.as_ref()) {
             Consequence::Apply(update) => updates.push(update),
             Consequence::Suspect(suspect) => suspects.push(suspect),
-            Consequence::Reach => unreached.push(member.id().addr()),
+            Consequence::Reach => unreached.push(member.peer.addr()),
             Consequence::Ignore => {}
         }
     }
@@ -67,10 +65,10 @@ pub(super) fn take_over(
 #[derive(Debug, PartialEq, Eq)]
 enum Consequence {
     /// Apply the peer's entry.
-    Apply(Member<Peer>),
+    Apply(MemberState),
     /// The peer lists the member as failed, but it is alive here. Suspect the member so that it can refute; a peer's
     /// claim alone never marks a member failed.
-    Suspect(Member<Peer>),
+    Suspect(MemberState),
     /// The member is failed here but active on the peer. Contact the member directly.
     Reach,
     /// Ignore the entry.
@@ -78,24 +76,24 @@ enum Consequence {
 }
 
 /// Decides how to merge a peer's entry for a member with the local entry.
-fn weigh(theirs: &Member<Peer>, ours: Option<&Member<Peer>>) -> Consequence {
+fn weigh(theirs: &MemberState, ours: Option<&MemberState>) -> Consequence {
     let Some(ours) = ours else {
-        return match theirs.state() {
+        return match theirs.status {
             // Applying a suspicion about an unknown node would add it as an active member, and nothing would resolve
             // the suspicion.
-            State::Suspect => Consequence::Ignore,
-            State::Alive | State::Down => Consequence::Apply(theirs.clone()),
+            SwimStatus::Suspect => Consequence::Ignore,
+            SwimStatus::Alive | SwimStatus::Down => Consequence::Apply(*theirs),
         };
     };
-    let same_life = theirs.id() == ours.id();
-    match (theirs.state(), ours.state()) {
-        (State::Alive | State::Suspect, State::Down) if same_life => Consequence::Reach,
-        (State::Down, State::Alive) if same_life => {
-            let incarnation = theirs.incarnation().max(ours.incarnation());
-            Consequence::Suspect(Member::new(*ours.id(), incarnation, State::Suspect))
+    let same_life = theirs.peer == ours.peer;
+    match (theirs.status, ours.status) {
+        (SwimStatus::Alive | SwimStatus::Suspect, SwimStatus::Down) if same_life => Consequence::Reach,
+        (SwimStatus::Down, SwimStatus::Alive) if same_life => {
+            let incarnation = theirs.incarnation.max(ours.incarnation);
+            Consequence::Suspect(MemberState::new(ours.peer, incarnation, SwimStatus::Suspect))
         }
-        (State::Down, State::Suspect) if same_life => Consequence::Ignore,
-        _ => Consequence::Apply(theirs.clone()),
+        (SwimStatus::Down, SwimStatus::Suspect) if same_life => Consequence::Ignore,
+        _ => Consequence::Apply(*theirs),
     }
 }
 
@@ -107,10 +105,11 @@ mod tests {
     #[test]
     fn a_state_is_taken_over_but_no_life_of_a_member_ends_or_begins_again_by_anothers_word() {
         let mut view = View::of([2, 3, 4, 5]);
-        view.apply(Member::down(peer(4)));
+        view.apply(MemberState::down(peer(4)));
         let next = peer(5).reborn(peer(5).epoch(), 1);
-        let theirs = [Member::alive(peer(2)), Member::down(peer(3)), Member::alive(peer(4))];
-        let theirs = theirs.into_iter().chain([Member::alive(next), Member::alive(peer(6))]).collect();
+        let theirs = [MemberState::alive(peer(2)), MemberState::down(peer(3)), MemberState::alive(peer(4))];
+        let theirs =
+            theirs.into_iter().chain([MemberState::alive(next), MemberState::alive(peer(6))]).collect();
         let mut out = vec![];
         take_over(theirs, Telling::Aloud, &view.facts(), &mut out);
         let [Action::Apply(aloud, Telling::Aloud), Action::Apply(quiet, Telling::Quiet), rest @ ..] =
@@ -118,17 +117,20 @@ mod tests {
         else {
             panic!("{out:?}")
         };
-        assert_eq!((&aloud[..], &quiet[..]), (&[Member::alive(next), Member::alive(peer(6))][..], &[][..]));
+        assert_eq!(
+            (&aloud[..], &quiet[..]),
+            (&[MemberState::alive(next), MemberState::alive(peer(6))][..], &[][..])
+        );
         let [Action::Doubt(doubted), Action::After(_, Tick::Reach(reached))] = rest else {
             panic!("{rest:?}")
         };
-        assert_eq!((doubted.id(), *reached), (&peer(3), peer(4).addr()));
+        assert_eq!((doubted.peer, *reached), (peer(3), peer(4).addr()));
     }
 
     #[test]
     fn a_suspicion_about_a_stranger_is_no_news() {
-        let suspect = Member::new(peer(7), 0, State::Suspect);
+        let suspect = MemberState::new(peer(7), 0, SwimStatus::Suspect);
         assert_eq!(weigh(&suspect, None), Consequence::Ignore);
-        assert_eq!(weigh(&Member::down(peer(7)), None), Consequence::Apply(Member::down(peer(7))));
+        assert_eq!(weigh(&MemberState::down(peer(7)), None), Consequence::Apply(MemberState::down(peer(7))));
     }
 }

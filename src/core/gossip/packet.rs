@@ -1,18 +1,21 @@
 //! Decoding and filtering of a SWIM message: header, membership updates and piggybacked items.
 
 use bytes::Buf as _;
-use foca::{Codec as _, Header, Member, Message};
 
 use super::{
-    codec::{CodecError, SwimCodec, restore},
     peer::Peer,
+    swim::{
+        codec::{CodecError, get_header, get_member, restore},
+        member::MemberState,
+        message::{MessageType, SwimHeader},
+    },
 };
 use crate::node::NodeId;
 
 /// A decoded SWIM message that borrows its original bytes.
 #[derive(Debug)]
 pub(super) struct Packet<'a> {
-    pub(super) header: Header<Peer>,
+    pub(super) header: SwimHeader,
     /// The encoded header.
     head: &'a [u8],
     /// The bytes after the header.
@@ -27,7 +30,7 @@ pub(super) struct Packet<'a> {
 /// A membership update, in decoded and encoded form.
 #[derive(Debug)]
 struct Update<'a> {
-    member: Member<Peer>,
+    member: MemberState,
     bytes: &'a [u8],
 }
 
@@ -39,7 +42,7 @@ pub(super) struct Sifted {
     /// Members whose state the message may change.
     pub(super) about: Vec<NodeId>,
     /// The membership updates that were kept.
-    pub(super) updates: Vec<Member<Peer>>,
+    pub(super) updates: Vec<MemberState>,
     /// True if an update was dropped because there is no signed proof of its generation.
     pub(super) has_unproven: bool,
 }
@@ -55,7 +58,7 @@ pub(super) fn prober_of_former_life(payload: &[u8], me: &Peer) -> Option<Peer> {
     let mut messages = bumps.filter_map(|bump| restore(payload, &me.reborn(me.epoch(), bump)));
     let message = messages.find(|message| !message.is_empty())?;
     let header = Packet::decode(&message).ok()?.header;
-    matches!(header.message, Message::Ping(_)).then_some(header.src)
+    matches!(header.message, MessageType::Ping(_)).then_some(header.src)
 }
 
 /// The filter's decision for one membership update.
@@ -87,7 +90,7 @@ impl<'a> Packet<'a> {
     /// Fails if the header is malformed.
     pub(super) fn decode(message: &'a [u8]) -> Result<Self, CodecError> {
         let mut body = message;
-        let header = SwimCodec.decode_header(&mut body)?;
+        let header = get_header(&mut body)?;
         let head = &message[..message.len() - body.len()];
         let mut rest = body;
         let count = rest.try_get_u16().unwrap_or(0);
@@ -95,7 +98,7 @@ impl<'a> Packet<'a> {
         let mut items = None;
         for _ in 0..count {
             let before = rest;
-            let Ok(member) = SwimCodec.decode_member(&mut rest) else {
+            let Ok(member) = get_member(&mut rest) else {
                 return Ok(Self { header, head, body, updates, items });
             };
             updates.push(Update { member, bytes: &before[..before.len() - rest.len()] });
@@ -106,17 +109,17 @@ impl<'a> Packet<'a> {
 
     /// Filters the updates with `fate`, and returns the filtered message and, separately, the failure declarations. A
     /// message with a malformed update is returned unfiltered, for the SWIM engine to reject.
-    pub(super) fn sift(&self, fate: impl Fn(&Member<Peer>) -> Fate) -> (Sifted, Vec<Member<Peer>>) {
+    pub(super) fn sift(&self, fate: impl Fn(&MemberState) -> Fate) -> (Sifted, Vec<MemberState>) {
         let fates: Vec<_> = self.updates.iter().map(|update| (update, fate(&update.member))).collect();
         let with = |wanted| fates.iter().filter(move |(_, fate)| *fate == wanted).map(|(update, _)| *update);
-        let updates: Vec<_> = with(Fate::Keep).map(|update| update.member.clone()).collect();
-        let about = updates.iter().map(|member| member.id().id).collect();
+        let updates: Vec<_> = with(Fate::Keep).map(|update| update.member).collect();
+        let about = updates.iter().map(|member| member.peer.id).collect();
         let kept = updates.len();
         let (Some(items), false) = (self.items, kept == fates.len()) else {
             let bytes = [self.head, self.body].concat();
             return (Sifted { bytes, about, updates, has_unproven: false }, vec![]);
         };
-        let verdicts = with(Fate::Verdict).map(|update| update.member.clone()).collect();
+        let verdicts = with(Fate::Verdict).map(|update| update.member).collect();
         let mut bytes = self.head.to_vec();
         bytes.extend(u16::try_from(kept).unwrap_or(0).to_be_bytes());
         with(Fate::Keep).for_each(|update| bytes.extend_from_slice(update.bytes));
@@ -144,47 +147,55 @@ impl<'a> Packet<'a> {
 
 #[cfg(test)]
 mod tests {
-    use foca::{Message, State};
-
     use super::*;
-    use crate::node::Epoch;
+    use crate::{
+        gossip::swim::{
+            codec::{put_header, put_member},
+            member::SwimStatus,
+        },
+        node::Epoch,
+    };
 
     fn peer(last: u8) -> Peer {
         let id = NodeId::try_from([last; 16]).unwrap();
         Peer::new(id, ([10, 0, 0, last], 7946).into(), Epoch(1), 0)
     }
 
-    fn message(updates: &[Member<Peer>], items: &[u8]) -> Vec<u8> {
-        let header = Header { src: peer(1), src_incarnation: 0, dst: peer(2), message: Message::Gossip };
+    fn message(updates: &[MemberState], items: &[u8]) -> Vec<u8> {
+        let header =
+            SwimHeader { src: peer(1), src_incarnation: 0, dst: peer(2), message: MessageType::Gossip };
         let mut out = Vec::new();
-        SwimCodec.encode_header(&header, &mut out).unwrap();
+        put_header(&header, &mut out);
         out.extend(u16::try_from(updates.len()).unwrap().to_be_bytes());
-        updates.iter().for_each(|update| SwimCodec.encode_member(update, &mut out).unwrap());
+        updates.iter().for_each(|update| put_member(update, &mut out));
         out.extend(items);
         out
     }
 
-    fn fate(update: &Member<Peer>) -> Fate {
-        match update.state() {
-            State::Alive => Fate::Drop,
-            State::Suspect => Fate::Keep,
-            State::Down => Fate::Verdict,
+    fn fate(update: &MemberState) -> Fate {
+        match update.status {
+            SwimStatus::Alive => Fate::Drop,
+            SwimStatus::Suspect => Fate::Keep,
+            SwimStatus::Down => Fate::Verdict,
         }
     }
 
     #[test]
     fn repetitions_are_dropped_and_verdicts_come_beside_the_rest() {
-        let [known, news, verdict] =
-            [Member::alive(peer(3)), Member::new(peer(4), 0, State::Suspect), Member::down(peer(5))];
-        let whole = message(&[known, news.clone(), verdict.clone()], b"items");
+        let [known, news, verdict] = [
+            MemberState::alive(peer(3)),
+            MemberState::new(peer(4), 0, SwimStatus::Suspect),
+            MemberState::down(peer(5)),
+        ];
+        let whole = message(&[known, news, verdict], b"items");
         let (sifted, verdicts) = Packet::decode(&whole).unwrap().sift(fate);
-        assert_eq!(sifted.bytes, message(std::slice::from_ref(&news), b"items"));
-        assert_eq!((sifted.about, sifted.updates, verdicts), (vec![news.id().id], vec![news], vec![verdict]));
+        assert_eq!(sifted.bytes, message(&[news], b"items"));
+        assert_eq!((sifted.about, sifted.updates, verdicts), (vec![news.peer.id], vec![news], vec![verdict]));
     }
 
     #[test]
     fn a_message_that_does_not_read_reaches_the_engine_as_it_came() {
-        let mut whole = message(&[Member::alive(peer(3)), Member::down(peer(4))], b"");
+        let mut whole = message(&[MemberState::alive(peer(3)), MemberState::down(peer(4))], b"");
         whole.pop();
         let (sifted, verdicts) = Packet::decode(&whole).unwrap().sift(fate);
         assert_eq!((sifted.bytes, verdicts), (whole.clone(), vec![]));

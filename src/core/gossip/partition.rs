@@ -8,7 +8,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use foca::{Identity as _, Member, State};
 use rand::{RngExt as _, rngs::StdRng};
 
 use super::{
@@ -19,6 +18,7 @@ use super::{
     roster::{Heard, Life, Roster},
     rumours::Rumour,
     state::{Majority, SharedState, Standing},
+    swim::member::{MemberState, SwimStatus},
 };
 use crate::{membership::MemberStatus, node::NodeId};
 
@@ -60,10 +60,10 @@ enum Belief {
 
 impl Belief {
     /// Classifies `peer`, given the entry `known` that the observing node has for the same id.
-    fn of(peer: &Peer, known: Option<&Member<Peer>>) -> Self {
-        match known.filter(|member| member.state() == State::Down).map(Member::id) {
+    fn of(peer: &Peer, known: Option<&MemberState>) -> Self {
+        match known.filter(|member| member.status == SwimStatus::Down).map(|member| &member.peer) {
             Some(known) if known == peer => Self::Down,
-            Some(known) if peer.win_addr_conflict(known) => Self::Reborn,
+            Some(known) if peer.is_later_than(known) => Self::Reborn,
             Some(_) | None => Self::Other,
         }
     }
@@ -152,14 +152,14 @@ impl Partition {
     pub(super) fn meet(&self, theirs: &SharedState, facts: &Facts<'_>, out: &mut Vec<Action>) -> Meeting {
         let me = facts.me();
         let ours = Belief::of(&theirs.sender, facts.roster.member_state(&theirs.sender.id).as_ref());
-        let is_me = |member: &&Member<Peer>| member.id().id == me.id && member.state() == State::Down;
+        let is_me = |member: &&MemberState| member.peer.id == me.id && member.status == SwimStatus::Down;
         let mine = Belief::of(&me, theirs.members.iter().find(is_me));
         let standing = || self.standing(&me, facts.roster, facts.timing.deaf_after(), facts.now);
         let lighter = || {
-            let there = theirs.members.iter().filter(|member| member.state() == State::Alive);
-            let there = weight(theirs.standing, there.map(|member| member.id().id), theirs.sender.id);
-            let here = facts.engine.active_states().filter(|member| member.state() == State::Alive);
-            weight(standing(), here.map(|member| member.id().id), me.id) < there
+            let there = theirs.members.iter().filter(|member| member.status == SwimStatus::Alive);
+            let there = weight(theirs.standing, there.map(|member| member.peer.id), theirs.sender.id);
+            let here = facts.engine.active_states().filter(|member| member.status == SwimStatus::Alive);
+            weight(standing(), here.map(|member| member.peer.id), me.id) < there
         };
         let here = || standing().majority != Majority::No;
         let there = theirs.standing.majority != Majority::No;
@@ -204,7 +204,7 @@ impl Partition {
     pub(super) fn note_contact(&self, with: &Peer, facts: &Facts<'_>, out: &mut Vec<Action>) {
         if self.judged_alone
             && facts.roster.state(with).is_active()
-            && let Some(me) = facts.me().renew()
+            && let Some(me) = facts.me().next_generation()
         {
             tracing::info!(
                 "peers are reachable again; this node is discarding its list of failed members and rejoining"
@@ -217,9 +217,9 @@ impl Partition {
 /// Yields to the other side of a partition: starts a new generation that knows both sides, and prompts the rest of this
 /// side to do the same.
 fn give_way(me: &Peer, theirs: &SharedState, out: &mut Vec<Action>) {
-    let Some(me) = me.renew() else { return };
+    let Some(me) = me.next_generation() else { return };
     tracing::info!(with = %theirs.sender.addr(), "peers declared this node failed; it is rejoining");
-    let there = theirs.members.iter().cloned().chain([Member::alive(theirs.sender)]).collect();
+    let there = theirs.members.iter().copied().chain([MemberState::alive(theirs.sender)]).collect();
     out.push(Action::Renew { me, there });
     out.push(Action::Tell(Rumour::Healed { who: me, there: theirs.sender }));
     out.push(Action::exchange(theirs.sender.addr()));
@@ -246,14 +246,14 @@ mod tests {
         let third = Peer::new(least, ([127, 0, 0, 3], 7946).into(), Epoch(1), 0);
         let voters = vec![a.me().id, b.me().id, third.id];
         for node in [&mut a, &mut b] {
-            apply(node, Member::alive(third), now);
+            apply(node, MemberState::alive(third), now);
             node.set_voters(voters.clone(), 2);
         }
         (a, b)
     }
 
     /// Applies a member state to a node without gossiping it.
-    fn apply(node: &mut Gossip, belief: Member<Peer>, now: Instant) {
+    fn apply(node: &mut Gossip, belief: MemberState, now: Instant) {
         node.parts.agenda.put_first([Action::Apply(vec![belief], Telling::Quiet)]);
         node.parts.pump(now);
         while node.poll_transmit().is_some() {}
@@ -275,8 +275,8 @@ mod tests {
         let now = start();
         let (mut a, mut b) = three(now);
         let (us, them) = (*a.me(), *b.me());
-        apply(&mut a, Member::down(them), now);
-        apply(&mut b, Member::down(us), now);
+        apply(&mut a, MemberState::down(them), now);
+        apply(&mut b, MemberState::down(us), now);
         assert_eq!(meet(a, b, now), (0, 1));
     }
 
@@ -286,7 +286,7 @@ mod tests {
     fn a_node_that_judged_while_it_heard_nobody_gives_way() {
         let now = start();
         let (a, mut b) = three(now);
-        apply(&mut b, Member::down(*a.me()), now);
+        apply(&mut b, MemberState::down(*a.me()), now);
         b.parts.partition.note_verdict(Judge::CutOff);
         let heard = b.parts.partition.standing(b.me(), &b.parts.roster, Timing::LAN.deaf_after(), now).heard;
         assert_eq!(heard, 1, "the third that it has heard is of the other side");
@@ -298,10 +298,10 @@ mod tests {
         let id = NodeId::try_from([7; 16]).unwrap();
         let peer = Peer::new(id, ([127, 0, 0, 7], 7946).into(), Epoch(1), 0);
         let next = peer.reborn(Epoch(1), 1);
-        assert_eq!(Belief::of(&peer, Some(&Member::down(peer))), Belief::Down);
-        assert_eq!(Belief::of(&next, Some(&Member::down(peer))), Belief::Reborn);
-        assert_eq!(Belief::of(&peer, Some(&Member::down(next))), Belief::Other);
-        assert_eq!(Belief::of(&peer, Some(&Member::alive(peer))), Belief::Other);
+        assert_eq!(Belief::of(&peer, Some(&MemberState::down(peer))), Belief::Down);
+        assert_eq!(Belief::of(&next, Some(&MemberState::down(peer))), Belief::Reborn);
+        assert_eq!(Belief::of(&peer, Some(&MemberState::down(next))), Belief::Other);
+        assert_eq!(Belief::of(&peer, Some(&MemberState::alive(peer))), Belief::Other);
         assert_eq!(Belief::of(&peer, None), Belief::Other);
     }
 
@@ -315,7 +315,7 @@ mod tests {
             out
         };
         assert!(hear(&view).is_empty(), "it is a member here");
-        view.apply(Member::down(peer(2)));
+        view.apply(MemberState::down(peer(2)));
         let reached = hear(&view);
         assert!(matches!(&reached[..], [Action::After(_, Tick::Reach(to))] if *to == peer(2).addr()));
     }

@@ -8,15 +8,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use foca::{Identity as _, Member, OwnedNotification, State, Timer};
-
 use super::{
     action::{Action, Agenda, Purpose, Question, Source, Suspect, Telling},
     clock::{Clock, Tick, Wait},
     comparing::{Comparing, Scheduled, room_for_rumours},
     coordinates::Coordinates,
     detector::{self, Detector, turns},
-    engine::{Engine, Output},
     facts::facts,
     frame::{self, FrameError},
     horizon::Horizon,
@@ -35,6 +32,10 @@ use super::{
     roster::{Refreshed, Roster},
     rumours::{Evidence, Rumour},
     state::{EncodedState, MAX_MEMBERS, Request, SharedState},
+    swim::{
+        foca_adapter::{Engine, Output},
+        member::{MemberState, SwimStatus},
+    },
     timing::Timing,
 };
 use crate::{
@@ -142,11 +143,11 @@ impl Parts {
 
     fn take_output(&mut self, output: Output, out: &mut Vec<Action>, now: Instant) {
         match output {
-            Output::Timer(Timer::ChangeSuspectToDown { member_id: accused, incarnation, .. }, _) => {
+            Output::ProbeFailed { target: accused, incarnation } => {
                 let (evidence, source) = (Evidence::Silent, Source::Probe);
                 out.push(Action::Suspect(Suspect { accused, incarnation, evidence, source }));
             }
-            Output::Timer(Timer::RemoveDown(life), after) => {
+            Output::ReapAfter(life, after) => {
                 self.clock.schedule_after(now, Wait::Exactly(after), Tick::Reap(life));
             }
             Output::Timer(timer, after) => {
@@ -160,8 +161,8 @@ impl Parts {
                 }
                 self.link.send_swim(sent.to.addr(), &sent.bytes);
             }
-            Output::Notice(OwnedNotification::Idle) => self.joining.plan_now(&facts!(self, now), out),
-            Output::Notice(OwnedNotification::Rejoin(me)) => {
+            Output::Alone => self.joining.plan_now(&facts!(self, now), out),
+            Output::Renewed(me) => {
                 tracing::info!(
                     bump = me.bump(),
                     "peers declared this node failed; it has renewed its identity"
@@ -169,14 +170,11 @@ impl Parts {
                 // This node was isolated or paused, so discard its failure declarations by restarting the engine.
                 self.agenda.put_after_rumours(Action::Renew { me, there: vec![] });
             }
-            Output::Notice(OwnedNotification::MemberUp(peer) | OwnedNotification::Rename(_, peer)) => {
+            Output::NewGeneration(peer) => {
                 if self.roster.record(&peer.id).is_none() {
                     self.comparing.note_missing(&self.timing, out);
                 }
             }
-            Output::Notice(
-                OwnedNotification::MemberDown(_) | OwnedNotification::Active | OwnedNotification::Defunct,
-            ) => {}
         }
     }
 
@@ -213,7 +211,7 @@ impl Parts {
             Action::Apply(members, telling) => self.engine.apply_all(members, telling),
             Action::Introduce(member) => self.introduce(member),
             Action::TakeOver(members, telling) => merging::take_over(members, telling, &facts, &mut out),
-            Action::Doubt(member) => detector::doubt(member.id(), member.incarnation(), &facts, &mut out),
+            Action::Doubt(member) => detector::doubt(&member.peer, member.incarnation, &facts, &mut out),
             Action::AnswerClaim(claim) => self.answer_claim(claim, &mut out, now),
             Action::NoteOther(life) => self.note_other(&life, &mut out, now),
             Action::Challenge(to) => self.challenge_claimed(to, now),
@@ -221,6 +219,7 @@ impl Parts {
             Action::Forget(life) => self.forget(&life),
             Action::NoteAway(away) => self.note_away(away, now),
             Action::RunTimer(timer) => self.engine.run_timer(timer),
+            Action::RemoveDown(life) => self.engine.remove_down(life),
             Action::Gossip => self.engine.gossip(),
             Action::Leave => self.engine.leave(),
             Action::Renew { me, there } => self.renew(me, there, &mut out, now),
@@ -245,7 +244,8 @@ impl Parts {
             Action::Suspect(suspect) => {
                 if !self.detector.add_evidence(&suspect, &facts, &mut out) {
                     let Suspect { accused, incarnation, .. } = suspect;
-                    self.engine.apply(Member::new(accused, incarnation, State::Suspect), Telling::Aloud);
+                    let update = MemberState::new(accused, incarnation, SwimStatus::Suspect);
+                    self.engine.apply(update, Telling::Aloud);
                     out.push(Action::OpenCase(suspect));
                 }
             }
@@ -388,8 +388,8 @@ impl Parts {
 
     /// Decides how to filter one membership update. Updates about this node's current epoch go to the SWIM engine,
     /// which refutes them if needed.
-    pub(super) fn fate(&self, update: &Member<Peer>, now: Instant) -> Fate {
-        let (life, me) = (update.id(), self.engine.identity());
+    pub(super) fn fate(&self, update: &MemberState, now: Instant) -> Fate {
+        let (life, me) = (&update.peer, self.engine.identity());
         if !self.horizon.reaches(life.epoch(), now) {
             Fate::Drop
         } else if life.id == me.id {
@@ -428,15 +428,15 @@ impl Parts {
     /// neither left nor been removed. Probes then determine whether it is really alive.
     pub(super) fn meet(&self, peer: &Peer) -> Option<Action> {
         let known = self.roster.peer(&peer.id);
-        let is_news = known.is_none_or(|known| peer.win_addr_conflict(&known));
+        let is_news = known.is_none_or(|known| peer.is_later_than(&known));
         let is_other = peer.id != self.engine.me().id;
         let is_over = self.roster.has_left(peer) || self.roster.is_forgotten(peer);
         let may = is_other && is_news && self.roster.is_proven(peer) && !is_over;
-        may.then(|| Action::Introduce(Member::new(*peer, 0, State::Alive)))
+        may.then(|| Action::Introduce(MemberState::new(*peer, 0, SwimStatus::Alive)))
     }
 
-    fn introduce(&mut self, member: Member<Peer>) {
-        if self.roster.has_room_for(&member.id().id) {
+    fn introduce(&mut self, member: MemberState) {
+        if self.roster.has_room_for(&member.peer.id) {
             let room = room_for_rumours(self.engine.backlog());
             self.engine.apply(member, if room > 0 { Telling::Aloud } else { Telling::Quiet });
         }
@@ -448,7 +448,7 @@ impl Parts {
         if self.roster.state(left.life()).is_active()
             && let Some(peer) = self.roster.peer(&left.life().id)
         {
-            self.engine.apply(Member::down(peer), Telling::Aloud);
+            self.engine.apply(MemberState::down(peer), Telling::Aloud);
         }
     }
 
@@ -471,7 +471,7 @@ impl Parts {
 
     /// Returns this node's full state, for a state exchange.
     pub(super) fn shared_state(&self) -> SharedState {
-        let members = self.engine.states().cloned().collect();
+        let members = self.engine.states().collect();
         let records = self.roster.records().map(|(_, record)| Arc::clone(record)).collect();
         self.build_state(members, records, self.roster.left().copied().collect())
     }
@@ -490,13 +490,13 @@ impl Parts {
     /// this node's standing for partition healing.
     fn build_state(
         &self,
-        members: Vec<Member<Peer>>,
+        members: Vec<MemberState>,
         records: Vec<Arc<Record>>,
         left: Vec<Goodbye>,
     ) -> SharedState {
         let (sender, now) = (self.engine.me(), self.clock.latest());
-        let down = members.iter().filter(|member| member.state() == State::Down).map(Member::id);
-        let away = down.map(|life| (life.id, self.roster.away_for(life, now))).collect();
+        let down = members.iter().filter(|member| member.status == SwimStatus::Down);
+        let away = down.map(|member| (member.peer.id, self.roster.away_for(&member.peer, now))).collect();
         let standing = self.partition.standing(&sender, &self.roster, self.timing.deaf_after(), now);
         SharedState { sender, members, left, records, standing, away, is_partial: false }
     }

@@ -79,6 +79,17 @@ impl Peer {
     pub(super) fn reborn(&self, epoch: Epoch, bump: u16) -> Self {
         Self::new(self.id, self.addr(), epoch, bump)
     }
+
+    /// Returns the generation in which this node rejoins after being declared failed, or `None` if the renewal count is
+    /// exhausted.
+    pub(super) fn next_generation(&self) -> Option<Self> {
+        self.bump().checked_add(1).map(|bump| self.reborn(self.epoch(), bump))
+    }
+
+    /// Returns true if this is a later generation than `other`, which should be the same node.
+    pub(super) fn is_later_than(&self, other: &Self) -> bool {
+        self.order() > other.order()
+    }
 }
 
 impl std::fmt::Debug for Peer {
@@ -94,24 +105,6 @@ impl PartialEq for Peer {
 }
 
 impl Eq for Peer {}
-
-impl foca::Identity for Peer {
-    /// The node id, not the socket address: a new node at a dead node's address is a different member, and the dead one
-    /// is detected as usual.
-    type Addr = NodeId;
-
-    fn renew(&self) -> Option<Self> {
-        self.bump().checked_add(1).map(|bump| self.reborn(self.epoch(), bump))
-    }
-
-    fn addr(&self) -> NodeId {
-        self.id
-    }
-
-    fn win_addr_conflict(&self, adversary: &Self) -> bool {
-        self.order() > adversary.order()
-    }
-}
 
 /// An error decoding a peer identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -200,7 +193,6 @@ pub(super) fn get_peer(bytes: &mut impl Buf) -> Result<Peer, PeerError> {
 
 #[cfg(test)]
 mod tests {
-    use foca::Identity;
     use proptest::prelude::*;
 
     use super::*;
@@ -232,7 +224,7 @@ mod tests {
         #[test]
         fn of_two_lives_of_one_node_exactly_one_wins(a in any_peer(), epoch in 0..1_u64 << 48, bump: u16) {
             let b = a.reborn(Epoch(epoch), bump);
-            prop_assert_eq!(a != b, a.win_addr_conflict(&b) ^ b.win_addr_conflict(&a));
+            prop_assert_eq!(a != b, a.is_later_than(&b) ^ b.is_later_than(&a));
         }
     }
 }

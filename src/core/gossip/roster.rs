@@ -11,7 +11,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use foca::{Member as MemberState, State};
 use litemap::LiteMap;
 
 pub(super) use self::{
@@ -23,11 +22,14 @@ use self::{
     room::Room,
 };
 use super::{
-    engine::{Engine, Touched},
     packet::Fate,
     peer::{LifeNumber, Peer},
     record::{Goodbye, LifeProof, Record, Stamp},
     state::{EntryHash, MAX_MEMBERS},
+    swim::{
+        foca_adapter::{Engine, Touched},
+        member::{MemberState, SwimStatus},
+    },
 };
 use crate::{
     membership::{Member, MemberStatus, Metadata},
@@ -157,22 +159,22 @@ impl Roster {
         now: Instant,
     ) -> Vec<Sight> {
         let me = engine.me();
-        let others = engine.states().filter(|member| among(&member.id().id) && member.id().id != me.id);
-        let mut seen: Vec<_> = others.map(|member| self.sight_of(member, now)).collect();
+        let others = engine.states().filter(|member| among(&member.peer.id) && member.peer.id != me.id);
+        let mut seen: Vec<_> = others.map(|member| self.sight_of(&member, now)).collect();
         if among(&me.id) {
             seen.push(Sight { peer: me, status: own, incarnation: 0, since: now });
         }
         seen
     }
 
-    fn sight_of(&self, member: &MemberState<Peer>, now: Instant) -> Sight {
-        let status = match member.state() {
-            State::Alive => MemberStatus::Alive,
-            State::Suspect => MemberStatus::Suspect,
-            State::Down if self.has_left(member.id()) => MemberStatus::Left,
-            State::Down => MemberStatus::Failed,
+    fn sight_of(&self, member: &MemberState, now: Instant) -> Sight {
+        let status = match member.status {
+            SwimStatus::Alive => MemberStatus::Alive,
+            SwimStatus::Suspect => MemberStatus::Suspect,
+            SwimStatus::Down if self.has_left(&member.peer) => MemberStatus::Left,
+            SwimStatus::Down => MemberStatus::Failed,
         };
-        Sight { peer: *member.id(), status, incarnation: member.incarnation(), since: now }
+        Sight { peer: member.peer, status, incarnation: member.incarnation, since: now }
     }
 
     /// Inserts or updates the entries for the observed members, and returns what changed.
@@ -329,42 +331,42 @@ impl Roster {
         self.entries.get(id).map(|entry| entry.place.of(*id))
     }
 
-    /// Returns a member's state in foca's representation.
-    pub(super) fn member_state(&self, id: &NodeId) -> Option<MemberState<Peer>> {
+    /// Returns a member's SWIM state.
+    pub(super) fn member_state(&self, id: &NodeId) -> Option<MemberState> {
         let entry = self.entries.get(id)?;
         let state = match entry.status {
-            MemberStatus::Alive => State::Alive,
-            MemberStatus::Suspect => State::Suspect,
-            MemberStatus::Failed | MemberStatus::Left => State::Down,
+            MemberStatus::Alive => SwimStatus::Alive,
+            MemberStatus::Suspect => SwimStatus::Suspect,
+            MemberStatus::Failed | MemberStatus::Left => SwimStatus::Down,
         };
         Some(MemberState::new(entry.place.of(*id), entry.incarnation, state))
     }
 
-    /// Returns a member's state in foca's representation, if this generation of it is alive or suspect.
-    pub(super) fn active_state(&self, life: &Peer) -> Option<MemberState<Peer>> {
+    /// Returns a member's SWIM state, if this generation of it is alive or suspect.
+    pub(super) fn active_state(&self, life: &Peer) -> Option<MemberState> {
         if self.state(life).is_active() { self.member_state(&life.id) } else { None }
     }
 
     /// Decides whether an update about another node is passed to foca, dropped as redundant, or handled as a failure
     /// declaration. Filtering matters because foca scans all members for each update, and most updates in a datagram
     /// contain nothing new.
-    pub(super) fn fate(&self, update: &MemberState<Peer>) -> Fate {
-        let known = self.state(update.id());
-        if update.state() == State::Down && known.is_active() {
+    pub(super) fn fate(&self, update: &MemberState) -> Fate {
+        let known = self.state(&update.peer);
+        if update.status == SwimStatus::Down && known.is_active() {
             return Fate::Verdict;
         }
         let repeats = match known {
             Life::Alive { incarnation } => {
-                update.state() == State::Alive && update.incarnation() == incarnation
+                update.status == SwimStatus::Alive && update.incarnation == incarnation
             }
             Life::Suspect { incarnation, .. } => {
-                update.state() == State::Suspect && update.incarnation() == incarnation
+                update.status == SwimStatus::Suspect && update.incarnation == incarnation
             }
             // Failed and left are final states for a generation.
             Life::Failed | Life::Left => true,
             // This node may already have reaped the member. Anti-entropy sync will report it along with how long it has
             // been down.
-            Life::Unknown => update.state() == State::Down,
+            Life::Unknown => update.status == SwimStatus::Down,
             Life::Other => false,
         };
         if repeats { Fate::Drop } else { Fate::Keep }
@@ -544,14 +546,18 @@ mod tests {
         let fate = |number, incarnation, state| {
             view.roster.fate(&MemberState::new(peer(number), incarnation, state))
         };
-        assert_eq!(fate(2, 0, State::Alive), Fate::Drop);
-        assert_eq!(fate(2, 1, State::Alive), Fate::Keep);
-        assert_eq!(fate(2, 0, State::Suspect), Fate::Keep);
-        assert_eq!(fate(3, 4, State::Suspect), Fate::Drop);
-        assert_eq!(fate(3, 5, State::Alive), Fate::Keep, "it refutes");
-        assert_eq!(fate(3, 4, State::Down), Fate::Verdict);
-        assert_eq!(fate(9, 0, State::Alive), Fate::Keep, "of a stranger the engine is told");
-        assert_eq!(fate(9, 0, State::Down), Fate::Drop, "unless it is gone: comparisons say for how long");
+        assert_eq!(fate(2, 0, SwimStatus::Alive), Fate::Drop);
+        assert_eq!(fate(2, 1, SwimStatus::Alive), Fate::Keep);
+        assert_eq!(fate(2, 0, SwimStatus::Suspect), Fate::Keep);
+        assert_eq!(fate(3, 4, SwimStatus::Suspect), Fate::Drop);
+        assert_eq!(fate(3, 5, SwimStatus::Alive), Fate::Keep, "it refutes");
+        assert_eq!(fate(3, 4, SwimStatus::Down), Fate::Verdict);
+        assert_eq!(fate(9, 0, SwimStatus::Alive), Fate::Keep, "of a stranger the engine is told");
+        assert_eq!(
+            fate(9, 0, SwimStatus::Down),
+            Fate::Drop,
+            "unless it is gone: comparisons say for how long"
+        );
     }
 
     #[test]

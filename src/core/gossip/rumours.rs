@@ -298,8 +298,9 @@ enum Subject {
     Healed,
 }
 
-impl foca::Invalidates for Topic {
-    fn invalidates(&self, other: &Self) -> bool {
+impl Topic {
+    /// Returns true if a rumour on this topic replaces a queued rumour on `other`.
+    pub(super) fn replaces(&self, other: &Self) -> bool {
         self.about == other.about && self.stamp >= other.stamp
     }
 }
@@ -350,13 +351,15 @@ impl Rumours {
             }
         };
     }
-}
 
-impl foca::BroadcastHandler<Peer> for Rumours {
-    type Key = Topic;
-    type Error = RumourError;
-
-    fn receive_item(&mut self, bytes: &[u8], sender: Option<&Peer>) -> Result<Option<Topic>, RumourError> {
+    /// Processes an item from `sender`, or from this node if `sender` is `None`. Returns the topic under which the SWIM
+    /// engine should queue it for gossip. That is always `None` for a received item, because the state machine decides
+    /// what to forward.
+    pub(super) fn receive(
+        &mut self,
+        bytes: &[u8],
+        sender: Option<&Peer>,
+    ) -> Result<Option<Topic>, RumourError> {
         if is_echo_or_cookie(bytes) {
             return Ok(None);
         }

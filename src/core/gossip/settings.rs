@@ -10,7 +10,6 @@ use super::{
     comparing::Comparing,
     coordinates::Coordinates,
     detector::Detector,
-    engine::Engine,
     horizon::Horizon,
     joining::Joining,
     keyrings::Keyrings,
@@ -21,6 +20,7 @@ use super::{
     peer::Peer,
     record::{ReadRecord, Reader},
     roster::Roster,
+    swim::foca_adapter::Engine,
     timing::Timing,
 };
 use crate::{

@@ -5,18 +5,20 @@ mod records;
 
 use std::{sync::Arc, time::Duration};
 
-use foca::{Codec as _, Member, State};
 use minicbor::{Decode, Encode, bytes::ByteVec};
 use sha2::{Digest as _, Sha256};
 
 use self::records::Records;
 use super::{
     challenge::{Challenge, Proof},
-    codec::SwimCodec,
     frame::FrameError,
     key_frames::{KeyReply, KeyRequest},
     peer::{Peer, get_life, get_peer, put_life, put_peer},
     record::{Claimed, Goodbye, Reader, Record, Stamp},
+    swim::{
+        codec::{get_member, put_member},
+        member::{MemberState, SwimStatus},
+    },
 };
 use crate::{
     node::{Epoch, NodeId},
@@ -195,7 +197,7 @@ pub(super) struct SharedState {
     /// The node that the state comes from.
     pub(super) sender: Peer,
     /// The members in the sender's SWIM engine, including failed ones.
-    pub(super) members: Vec<Member<Peer>>,
+    pub(super) members: Vec<MemberState>,
     /// The signed leave messages that the sender knows.
     pub(super) left: Vec<Goodbye>,
     /// The metadata records that the sender knows, including its own.
@@ -211,7 +213,7 @@ pub(super) struct SharedState {
 impl SharedState {
     /// Removes the entries whose epoch fails `is_believed`. Returns `None` if the sender's own epoch fails.
     pub(super) fn believed(mut self, is_believed: impl Fn(Epoch) -> bool) -> Option<Self> {
-        self.members.retain(|member| is_believed(member.id().epoch()));
+        self.members.retain(|member| is_believed(member.peer.epoch()));
         self.left.retain(|goodbye| is_believed(goodbye.life().epoch()));
         self.records.retain(|record| is_believed(record.stamp().epoch));
         is_believed(self.sender.epoch()).then_some(self)
@@ -236,7 +238,7 @@ impl SharedState {
         let (mut sender, mut members, mut left) = (Vec::new(), Vec::new(), Vec::new());
         put_peer(&self.sender, &mut sender);
         for member in &self.members {
-            SwimCodec.encode_member(member, &mut members).expect("a vector has room");
+            put_member(member, &mut members);
         }
         for goodbye in &self.left {
             put_life(goodbye.life(), &mut left);
@@ -278,11 +280,11 @@ impl SharedState {
             if state.members.len() == MAX_TOLD {
                 return Err(failed(&"more members than the limit allows"));
             }
-            state.members.push(SwimCodec.decode_member(&mut members).map_err(|error| failed(&error))?);
+            state.members.push(get_member(&mut members).map_err(|error| failed(&error))?);
         }
-        let down = state.members.iter().filter(|member| member.state() == State::Down);
+        let down = state.members.iter().filter(|member| member.status == SwimStatus::Down);
         let away = encoded.away.as_ref().map_or(&[][..], |away| away.as_slice()).as_chunks().0;
-        state.away = down.map(|member| member.id().id).zip(away.iter().copied().map(get_away)).collect();
+        state.away = down.map(|member| member.peer.id).zip(away.iter().copied().map(get_away)).collect();
         let accounts = encoded.records.into_told();
         let bytes = accounts.len() + encoded.members.len() + encoded.left.len();
         let most = MAX_VERIFIED.saturating_sub(bytes / BYTES_A_SIGNATURE).max(MAX_VERIFIED / 8);

@@ -1,11 +1,8 @@
 //! Timing profiles of the gossip protocol, with the derivation of each value.
 
-use std::{
-    num::{NonZeroU8, NonZeroU32, NonZeroUsize},
-    time::Duration,
-};
+use std::{num::NonZeroU8, time::Duration};
 
-use crate::{backoff::Backoff, wire::MAX_PAYLOAD};
+use crate::backoff::Backoff;
 
 /// The intervals and timeouts of the gossip protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,32 +113,13 @@ impl Timing {
     pub(super) fn first_reaping(&self) -> Duration {
         self.reap_failed.min(self.reap_left)
     }
-
-    /// Returns the SWIM engine's configuration for a cluster of `size` nodes. The engine's periodic announcements are
-    /// disabled, because the join and heal loop replaces them.
-    pub(super) fn engine(&self, size: usize) -> foca::Config {
-        let mut config = foca::Config::new_lan(NonZeroU32::MIN);
-        config.probe_period = self.probe_period;
-        config.probe_rtt = self.probe_rtt;
-        config.max_transmissions = transmissions(size);
-        config.suspect_to_down_after = self.suspicion;
-        config.max_packet_size = NonZeroUsize::new(MAX_PAYLOAD).expect("a datagram holds something");
-        config.remove_down_after = Some(self.first_reaping());
-        config.notify_down_members = true;
-        config.periodic_announce = None;
-        config.periodic_announce_to_down_members = None;
-        if let Some(gossip) = &mut config.periodic_gossip {
-            gossip.frequency = self.gossip_period;
-        }
-        config
-    }
 }
 
 /// Returns how many times each node retransmits a rumour. A rumour sent `x` times misses a given node with probability
 /// about `e^-x`, so reaching all `N` nodes takes more than `2 ln N` transmissions; five more allow for packet loss. The
 /// SWIM engine's default leaves 6 of 1,000 nodes unaware of a join. The count is fixed when a rumour is queued, so the
 /// size is taken to be at least 30 in case the cluster is about to grow.
-fn transmissions(size: usize) -> NonZeroU8 {
+pub(super) fn transmissions(size: usize) -> NonZeroU8 {
     let size = f64::from(u32::try_from(size.max(30)).unwrap_or(u32::MAX));
     // At most 2 ln 2^32 + 5 = 50.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "between 12 and 50")]

@@ -1,7 +1,6 @@
 //! Builds the messages that announce a suspicion: to the suspect, to members asked to confirm it, and to the wider
 //! cluster.
 
-use foca::{Member, Message, State};
 use rand::{rngs::StdRng, seq::IteratorRandom as _};
 
 use crate::gossip::{
@@ -9,6 +8,10 @@ use crate::gossip::{
     facts::Facts,
     peer::Peer,
     rumours::Rumour,
+    swim::{
+        member::{MemberState, SwimStatus},
+        message::MessageType,
+    },
 };
 
 /// Number of members asked to confirm a suspicion by probing: twice the required confirmations plus one, since some of
@@ -19,8 +22,8 @@ const ANNOUNCED_TO: usize = 64;
 
 /// Builds a ping that tells its target that it is suspected. The target's ack carries the refutation.
 pub(super) fn accusing_ping(accused: &Peer, incarnation: u16) -> Draft {
-    let suspect = Member::new(*accused, incarnation, State::Suspect);
-    Draft { message: Message::Ping(0), updates: vec![suspect], items: vec![] }
+    let suspect = MemberState::new(*accused, incarnation, SwimStatus::Suspect);
+    Draft { message: MessageType::Ping(0), updates: vec![suspect], items: vec![] }
 }
 
 /// Returns the action that notifies a member that it is suspected.
@@ -45,9 +48,9 @@ pub(super) fn ask_others(
 /// Notifies members directly that a member is suspect or down. Both notifications go to the same recipients, those that
 /// follow this node in id order, because a recipient distrusts a failure declaration unless it has seen the suspicion
 /// first.
-pub(super) fn announce(state: &Member<Peer>, facts: &Facts<'_>, out: &mut Vec<Action>) {
+pub(super) fn announce(state: &MemberState, facts: &Facts<'_>, out: &mut Vec<Action>) {
     let me = facts.me().id;
-    let others = || facts.roster.active().filter(|other| other.id != state.id().id);
+    let others = || facts.roster.active().filter(|other| other.id != state.peer.id);
     let told = others().filter(|other| other.id > me).chain(others().filter(|other| other.id < me));
-    out.extend(told.take(ANNOUNCED_TO).map(|other| Action::Send(other, Draft::update(state.clone()))));
+    out.extend(told.take(ANNOUNCED_TO).map(|other| Action::Send(other, Draft::update(*state))));
 }

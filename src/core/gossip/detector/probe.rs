@@ -7,7 +7,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use foca::{Header, Message, Timer};
 use rand::{rngs::StdRng, seq::IteratorRandom as _};
 
 use super::health::Health;
@@ -15,11 +14,15 @@ use crate::{
     gossip::{
         action::{Action, Draft, Purpose, Question},
         clock::{Tick, Wait},
-        engine::Sent,
         facts::Facts,
         peer::Peer,
         roster::Roster,
         rumours::Rumour,
+        swim::{
+            foca_adapter::Sent,
+            message::{MessageType, SwimHeader},
+            timer::SwimTimer,
+        },
         timing::Timing,
     },
     membership::Reach,
@@ -116,13 +119,13 @@ pub(in crate::gossip) enum Transport {
 impl Probes {
     /// Starts tracking a new probe if the message that foca is about to send is a ping.
     pub(super) fn note_sent(&mut self, sent: &Sent, roster: &Roster, now: Instant) {
-        if let Message::Ping(number) = sent.header.message {
+        if let MessageType::Ping(number) = sent.header.message {
             let ping = Bytes::copy_from_slice(&sent.bytes);
             let target = sent.to;
             let known = roster.member_state(&target.id);
             self.current = Some(Probe {
                 target,
-                incarnation: known.map_or(0, |known| known.incarnation()),
+                incarnation: known.map_or(0, |known| known.incarnation),
                 number,
                 sent: now,
                 ping,
@@ -136,17 +139,17 @@ impl Probes {
     /// Records a message if it acknowledges the current probe. Returns the round-trip time for the first UDP ack only.
     pub(super) fn note_answer(
         &mut self,
-        header: &Header<Peer>,
+        header: &SwimHeader,
         transport: Transport,
         now: Instant,
     ) -> Option<Duration> {
         let probe = self.current.as_mut()?;
-        let reach = if header.message == Message::Ack(probe.number) && header.src == probe.target {
+        let reach = if header.message == MessageType::Ack(probe.number) && header.src == probe.target {
             match transport {
                 Transport::Datagram => Reach::Datagram,
                 Transport::Stream => Reach::Stream,
             }
-        } else if let Message::ForwardedAck { origin, probe_number } = header.message
+        } else if let MessageType::ForwardedAck { origin, probe_number } = header.message
             && probe_number == probe.number
             && origin == probe.target
         {
@@ -195,7 +198,7 @@ impl Probes {
     pub(super) fn silent(&self, facts: &Facts<'_>) -> Option<(Peer, u16)> {
         let probe = self.unanswered()?;
         let known = facts.roster.active_state(&probe.target)?;
-        (known.incarnation() == probe.incarnation).then_some((probe.target, probe.incarnation))
+        (known.incarnation == probe.incarnation).then_some((probe.target, probe.incarnation))
     }
 
     /// Returns the target and send time of the current probe, if it has been answered.
@@ -219,21 +222,21 @@ impl Probes {
         let others = facts.engine.members().filter(|other| **other != target).copied();
         for helper in others.sample(rng, HELPERS) {
             probe.helpers += 1;
-            let message = Message::PingReq { target, probe_number: probe.number };
+            let message = MessageType::PingReq { target, probe_number: probe.number };
             out.push(Action::Send(helper, Draft { message, updates: vec![], items: vec![] }));
         }
     }
 
     /// Tracks an indirect probe run for another node. Schedules a nack, which shows the requester that this node is
     /// reachable even if the target does not respond.
-    pub(super) fn relay(&mut self, header: &Header<Peer>, timing: &Timing, out: &mut Vec<Action>) {
-        if let Message::PingReq { target, probe_number: number } = header.message {
+    pub(super) fn relay(&mut self, header: &SwimHeader, timing: &Timing, out: &mut Vec<Action>) {
+        if let MessageType::PingReq { target, probe_number: number } = header.message {
             let wait = self.wait(timing).mul_f64(NACK_AFTER);
             self.relayed.remove(&Relayed { target: target.id, number });
             let tick = Tick::Nack { asker: header.src, target: target.id, number };
             out.push(Action::After(Wait::Exactly(wait), tick));
         }
-        if let Message::IndirectAck { probe_number: number, .. } = header.message {
+        if let MessageType::IndirectAck { probe_number: number, .. } = header.message {
             if self.relayed.len() >= REMEMBERED_RELAYS {
                 self.relayed.clear();
             }
@@ -278,22 +281,16 @@ impl Probes {
 
     /// Returns the actual delay for a timer that foca requested after `wait`, adjusted for measured round-trip times
     /// and local health.
-    pub(super) fn pace(&self, timer: &Timer<Peer>, wait: Duration, health: Health, timing: &Timing) -> Wait {
+    pub(super) fn pace(&self, timer: &SwimTimer, wait: Duration, health: Health, timing: &Timing) -> Wait {
         match timer {
-            Timer::SendIndirectProbe { .. } => {
-                Wait::Exactly(health.stretch(self.wait_to_ask_otherwise(timing)))
-            }
-            Timer::ProbeRandomMember(_) if !wait.is_zero() => {
+            SwimTimer::AckTimeout { .. } => Wait::Exactly(health.stretch(self.wait_to_ask_otherwise(timing))),
+            SwimTimer::NextProbe { .. } if !wait.is_zero() => {
                 // Leave room for the direct probe's timeout and two more for the indirect probe.
                 let period = timing.probe_period.max(self.wait(timing) * 3);
                 Wait::About(health.stretch(period))
             }
-            Timer::PeriodicGossip(_) => Wait::About(wait),
-            Timer::ProbeRandomMember(_)
-            | Timer::ChangeSuspectToDown { .. }
-            | Timer::PeriodicAnnounce(_)
-            | Timer::PeriodicAnnounceDown(_)
-            | Timer::RemoveDown(_) => Wait::Exactly(wait),
+            SwimTimer::Gossip { .. } => Wait::About(wait),
+            SwimTimer::NextProbe { .. } => Wait::Exactly(wait),
         }
     }
 
@@ -325,12 +322,12 @@ mod tests {
 
     /// Builds a ping to member 1 with the given probe number.
     fn ping(number: u8) -> Sent {
-        let header = Header { dst: peer(1), ..header(9, Message::Ping(number)) };
+        let header = SwimHeader { dst: peer(1), ..header(9, MessageType::Ping(number)) };
         Sent { to: peer(1), header, bytes: b"ping".to_vec(), refutes: false }
     }
 
-    fn header(src: u8, message: Message<Peer>) -> Header<Peer> {
-        Header { src: peer(src), src_incarnation: 0, dst: peer(9), message }
+    fn header(src: u8, message: MessageType) -> SwimHeader {
+        SwimHeader { src: peer(src), src_incarnation: 0, dst: peer(9), message }
     }
 
     #[test]
@@ -342,7 +339,7 @@ mod tests {
         for number in 0..40 {
             probes.note_sent(&ping(number), &View::of([]).roster, now);
             now += Duration::from_millis(5);
-            probes.note_answer(&header(1, Message::Ack(number)), Transport::Datagram, now);
+            probes.note_answer(&header(1, MessageType::Ack(number)), Transport::Datagram, now);
             assert_eq!(probes.end(), Some(Outcome::Answered));
             let wait = probes.wait(&timing);
             let enough = usize::from(number) + 1 >= ENOUGH;
@@ -357,13 +354,13 @@ mod tests {
         let now = Instant::now();
         let mut probes = Probes::default();
         probes.note_sent(&ping(3), &View::of([]).roster, now);
-        for (from, message) in [(1, Message::Ack(2)), (2, Message::Ack(3))] {
+        for (from, message) in [(1, MessageType::Ack(2)), (2, MessageType::Ack(3))] {
             probes.note_answer(&header(from, message), Transport::Datagram, now);
             assert_eq!(probes.open(), Some((peer(1), now)));
         }
-        probes.note_answer(&header(1, Message::Ack(3)), Transport::Stream, now);
+        probes.note_answer(&header(1, MessageType::Ack(3)), Transport::Stream, now);
         assert_eq!(probes.way(&peer(1).id).reach, Some(Reach::Stream));
-        probes.note_answer(&header(1, Message::Ack(3)), Transport::Datagram, now);
+        probes.note_answer(&header(1, MessageType::Ack(3)), Transport::Datagram, now);
         assert_eq!(probes.way(&peer(1).id).reach, Some(Reach::Datagram));
         assert_eq!(probes.open(), None);
     }

@@ -1,6 +1,5 @@
 //! Unit tests for the failure detector: each supplies an input and checks the exact actions that result.
 
-use foca::{Member, Message};
 use rand::SeedableRng as _;
 
 use super::*;
@@ -20,7 +19,7 @@ fn told(out: &[Action]) -> Vec<String> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "all others are told as they are")]
     let line = |action: &Action| match action {
         Action::Tell(Rumour::Accused(said)) => format!("accuse {:?}", said.evidence),
-        Action::Send(to, Draft { message: Message::Ping(0), .. }) => format!("warn {}", to.addr().ip()),
+        Action::Send(to, Draft { message: MessageType::Ping(0), .. }) => format!("warn {}", to.addr().ip()),
         Action::Send(to, Draft { updates, items, .. }) => {
             format!("send {} updates and {} items to {}", updates.len(), items.len(), to.addr().ip())
         }
@@ -31,7 +30,7 @@ fn told(out: &[Action]) -> Vec<String> {
         }
         Action::After(_, Tick::CheckEnds(_)) => "plan the end of the check".to_owned(),
         Action::Condemn { judge, .. } => format!("condemn, {judge:?}"),
-        Action::Apply(members, Telling::Aloud) => format!("apply {:?}", members[0].state()),
+        Action::Apply(members, Telling::Aloud) => format!("apply {:?}", members[0].status),
         Action::Suspect(suspect) => format!("suspect, {:?}", suspect.source),
         _ => format!("{action:?}"),
     };
@@ -122,7 +121,7 @@ fn a_refusal_makes_an_open_case_worse_once() {
 fn a_suspicion_that_was_refuted_is_dropped_and_never_reaches_the_engine() {
     let mut view = View::of([2, 3]);
     let mut detector = with_case(&mut view);
-    view.apply(Member::new(peer(2), 1, State::Alive));
+    view.apply(MemberState::new(peer(2), 1, SwimStatus::Alive));
     view.wait(Duration::from_secs(60));
     assert_eq!(review(&mut detector, &mut view), [""; 0]);
     let mut out = vec![];
@@ -219,7 +218,7 @@ fn another_nodes_verdict_counts_once_the_accused_has_had_the_time_to_refute() {
     let mut detector = Detector::default();
     let hear = |detector: &mut Detector, view: &View| {
         let mut out = vec![];
-        detector.hear_verdict(&Member::down(peer(2)), &view.facts(), &mut out);
+        detector.hear_verdict(&MemberState::down(peer(2)), &view.facts(), &mut out);
         told(&out)
     };
     assert_eq!(hear(&mut detector, &view), ["suspect, Verdict"], "nothing was heard against it here");
@@ -278,7 +277,7 @@ fn a_member_that_others_suspect_is_looked_at_both_ways_and_they_are_told_what_ca
     let mut out = vec![];
     detector.end_stream(Purpose::Check(peer(2)), Some(&NoAnswer::Refused), &view.facts(), &mut out);
     assert_eq!(told(&out), ["suspect, Check", "send 0 updates and 1 items to 10.0.0.3"]);
-    view.apply(Member::new(peer(2), 1, State::Alive));
+    view.apply(MemberState::new(peer(2), 1, SwimStatus::Alive));
     let known = ["send 1 updates and 0 items to 10.0.0.3"];
     assert_eq!(check(&mut detector, &view, 3), known, "it has refuted what they suspect");
 }

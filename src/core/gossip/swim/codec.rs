@@ -1,0 +1,225 @@
+//! Binary encoding of SWIM messages. The codec uses fixed layouts, checks the length of every read and does not
+//! allocate.
+
+use bytes::{Buf, BufMut};
+
+use super::{
+    member::{MemberState, SwimStatus},
+    message::{MessageType, SwimHeader},
+};
+use crate::gossip::peer::{MAX_PEER_LEN, Peer, PeerError, get_life, get_peer, put_life, put_peer};
+
+/// An error encoding or decoding a SWIM message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(in crate::gossip) enum CodecError {
+    /// The buffer is full.
+    #[error("no room left")]
+    Full,
+    /// The input is truncated or contains an invalid peer identity.
+    #[error(transparent)]
+    Peer(#[from] PeerError),
+    /// An unknown message type or member state tag.
+    #[error("unknown {0}")]
+    Unknown(&'static str),
+}
+
+impl From<bytes::TryGetError> for CodecError {
+    fn from(error: bytes::TryGetError) -> Self {
+        Self::Peer(error.into())
+    }
+}
+
+/// Maximum header length: source with address, source incarnation, destination without address, type tag, probe number
+/// and one more peer.
+pub(super) const MAX_HEADER_LEN: usize = MAX_PEER_LEN + 2 + 24 + 1 + 1 + MAX_PEER_LEN;
+/// Maximum length of a member state: the peer, its incarnation and its status.
+pub(super) const MAX_MEMBER_LEN: usize = MAX_PEER_LEN + 2 + 1;
+
+/// Encodes a message header.
+pub(in crate::gossip) fn put_header(header: &SwimHeader, out: &mut impl BufMut) {
+    put_peer(&header.src, out);
+    out.put_u16(header.src_incarnation);
+    put_life(&header.dst, out);
+    let (tag, probe, peer) = match &header.message {
+        MessageType::Ping(probe) => (1, Some(probe), None),
+        MessageType::Ack(probe) => (2, Some(probe), None),
+        MessageType::PingReq { target, probe_number } => (3, Some(probe_number), Some(target)),
+        MessageType::IndirectPing { origin, probe_number } => (4, Some(probe_number), Some(origin)),
+        MessageType::IndirectAck { target, probe_number } => (5, Some(probe_number), Some(target)),
+        MessageType::ForwardedAck { origin, probe_number } => (6, Some(probe_number), Some(origin)),
+        MessageType::Announce => (7, None, None),
+        MessageType::Feed => (8, None, None),
+        MessageType::Gossip => (9, None, None),
+        MessageType::Broadcast => (10, None, None),
+        MessageType::DeclaredDown => (11, None, None),
+    };
+    out.put_u8(tag);
+    if let Some(probe) = probe {
+        out.put_u8(*probe);
+    }
+    if let Some(peer) = peer {
+        put_peer(peer, out);
+    }
+}
+
+/// Decodes the output of `put_header`.
+pub(in crate::gossip) fn get_header(bytes: &mut impl Buf) -> Result<SwimHeader, CodecError> {
+    let src = get_peer(bytes)?;
+    let src_incarnation = bytes.try_get_u16()?;
+    let dst = get_life(bytes)?;
+    let message = match bytes.try_get_u8()? {
+        1 => MessageType::Ping(bytes.try_get_u8()?),
+        2 => MessageType::Ack(bytes.try_get_u8()?),
+        3 => MessageType::PingReq { probe_number: bytes.try_get_u8()?, target: get_peer(bytes)? },
+        4 => MessageType::IndirectPing { probe_number: bytes.try_get_u8()?, origin: get_peer(bytes)? },
+        5 => MessageType::IndirectAck { probe_number: bytes.try_get_u8()?, target: get_peer(bytes)? },
+        6 => MessageType::ForwardedAck { probe_number: bytes.try_get_u8()?, origin: get_peer(bytes)? },
+        7 => MessageType::Announce,
+        8 => MessageType::Feed,
+        9 => MessageType::Gossip,
+        10 => MessageType::Broadcast,
+        11 => MessageType::DeclaredDown,
+        _ => return Err(CodecError::Unknown("message")),
+    };
+    Ok(SwimHeader { src, src_incarnation, dst, message })
+}
+
+/// Encodes a member state.
+pub(in crate::gossip) fn put_member(member: &MemberState, out: &mut impl BufMut) {
+    put_peer(&member.peer, out);
+    out.put_u16(member.incarnation);
+    out.put_u8(match member.status {
+        SwimStatus::Alive => 0,
+        SwimStatus::Suspect => 1,
+        SwimStatus::Down => 2,
+    });
+}
+
+/// Decodes the output of `put_member`.
+pub(in crate::gossip) fn get_member(bytes: &mut impl Buf) -> Result<MemberState, CodecError> {
+    let peer = get_peer(bytes)?;
+    let incarnation = bytes.try_get_u16()?;
+    let status = match bytes.try_get_u8()? {
+        0 => SwimStatus::Alive,
+        1 => SwimStatus::Suspect,
+        2 => SwimStatus::Down,
+        _ => return Err(CodecError::Unknown("state")),
+    };
+    Ok(MemberState::new(peer, incarnation, status))
+}
+
+/// Appends a length-prefixed piggybacked item to a message.
+pub(in crate::gossip) fn put_item(item: &[u8], message: &mut Vec<u8>) {
+    message.put_u16(u16::try_from(item.len()).unwrap_or(0));
+    message.put_slice(item);
+}
+
+/// Returns the offset of the destination field, which follows the source and its incarnation.
+fn destination_at(message: &[u8]) -> Option<usize> {
+    let source = match message.get(24)? {
+        4 => 24 + 1 + 4 + 2,
+        6 => 24 + 1 + 16 + 2,
+        _ => return None,
+    };
+    (message.len() >= source + 2 + 24).then_some(source + 2)
+}
+
+fn fingerprint(life: &[u8]) -> [u8; 4] {
+    crc32fast::hash(life).to_be_bytes()
+}
+
+/// Number of bytes that `shorten` removes from a message.
+pub(in crate::gossip) const SHORTENED: usize = 20;
+
+/// Replaces a message's 24-byte destination with a 4-byte checksum for transmission. The receiver only needs to check
+/// that the message is addressed to its current generation.
+pub(in crate::gossip) fn shorten(message: &[u8]) -> Vec<u8> {
+    let at = destination_at(message).expect("the codec wrote it");
+    let (before, rest) = message.split_at(at);
+    let (destination, after) = rest.split_at(24);
+    [before, &fingerprint(destination), after].concat()
+}
+
+/// Reverses `shorten`. Returns an empty message if the destination is not `me`, or `None` if the input is truncated.
+pub(in crate::gossip) fn restore(short: &[u8], me: &Peer) -> Option<Vec<u8>> {
+    let mut destination = Vec::with_capacity(24);
+    put_life(me, &mut destination);
+    let source = if *short.get(24)? == 4 { 24 + 1 + 4 + 2 } else { 24 + 1 + 16 + 2 };
+    let (before, rest) = short.split_at_checked(source + 2)?;
+    let (mark, after) = rest.split_first_chunk::<4>()?;
+    let for_me = *mark == fingerprint(&destination);
+    Some(if for_me { [before, &destination, after].concat() } else { Vec::new() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::{Epoch, NodeId};
+
+    fn peer(last: u8) -> Peer {
+        let mut id = [7; 16];
+        id[15] = last;
+        let addr = format!("[fd00::{last}]:7946").parse().unwrap();
+        Peer::new(NodeId::try_from(id).unwrap(), addr, Epoch(1_700_000_000_000), 3)
+    }
+
+    #[test]
+    fn every_message_is_read_as_written_and_refused_when_cut_short() {
+        let (probe_number, target, origin) = (250, peer(3), peer(4));
+        let messages = [
+            MessageType::Ping(0),
+            MessageType::Ack(255),
+            MessageType::PingReq { target, probe_number },
+            MessageType::IndirectPing { origin, probe_number },
+            MessageType::IndirectAck { target, probe_number },
+            MessageType::ForwardedAck { origin, probe_number },
+            MessageType::Announce,
+            MessageType::Feed,
+            MessageType::Gossip,
+            MessageType::Broadcast,
+            MessageType::DeclaredDown,
+        ];
+        for message in messages {
+            let header = SwimHeader { src: peer(1), src_incarnation: 9, dst: peer(2), message };
+            let mut bytes = Vec::new();
+            put_header(&header, &mut bytes);
+            assert!(bytes.len() <= MAX_HEADER_LEN);
+            assert_eq!(get_header(&mut &bytes[..]).unwrap(), header);
+            for length in 0..bytes.len() {
+                assert!(get_header(&mut &bytes[..length]).is_err());
+            }
+        }
+    }
+
+    #[test]
+    fn a_message_is_shortened_and_restored_for_its_destination_alone() {
+        let v4 = Peer::new(peer(1).id, ([10, 0, 0, 1], 7946).into(), peer(1).epoch(), 3);
+        for src in [peer(1), v4] {
+            let header = SwimHeader { src, src_incarnation: 9, dst: peer(2), message: MessageType::Ping(7) };
+            let mut whole = Vec::new();
+            put_header(&header, &mut whole);
+            let short = shorten(&whole);
+            assert_eq!(short.len(), whole.len() - 20);
+            assert_eq!(restore(&short, &peer(2)), Some(whole));
+            assert_eq!(
+                restore(&short, &peer(2).reborn(peer(2).epoch(), 4)),
+                Some(vec![]),
+                "another life of it"
+            );
+            for length in 0..short.len() - 2 {
+                assert_eq!(restore(&short[..length], &peer(2)), None);
+            }
+        }
+    }
+
+    #[test]
+    fn member_state_round_trips() {
+        for state in [SwimStatus::Alive, SwimStatus::Suspect, SwimStatus::Down] {
+            let member = MemberState::new(peer(1), 12, state);
+            let mut bytes = Vec::new();
+            put_member(&member, &mut bytes);
+            assert_eq!(get_member(&mut &bytes[..]).unwrap(), member);
+            assert_eq!(bytes.len(), MAX_MEMBER_LEN);
+        }
+    }
+}
