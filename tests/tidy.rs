@@ -19,6 +19,8 @@ const IMPURE: &[&str] =
 const CLOCKS: &[&str] = &["Instant::now", "SystemTime::now", "Utc::now", "Timestamp::now", "Zoned::now"];
 /// Names forbidden in the HTTP layer, which only reads snapshots and sends commands.
 const BELOW_HTTP: &[&str] = &["gossip", "foca", "transport"];
+/// The only module whose code may name foca, including its submodules.
+const SWIM: &str = "src/core/gossip/swim";
 /// Names forbidden in providers, which only return addresses and how long they are valid.
 const ABOVE_PROVIDERS: &[&str] = &["chronik_agent", "NodeId", "Membership", "Quorum"];
 /// Forbidden module names, which say nothing about their contents.
@@ -33,7 +35,7 @@ const MOST_FIELDS: usize = 16;
 const PLAIN_DATA: &[&str] = &["Draft", "Member", "Myself", "Settings"];
 /// Components of the state machines, by file and type name, whose fields must be private.
 const PARTS: &[(&str, &str)] = &[
-    ("src/core/gossip/engine.rs", "Engine"),
+    ("src/core/gossip/swim/foca_adapter.rs", "Engine"),
     ("src/core/gossip/roster.rs", "Roster"),
     ("src/core/gossip/roster/entries.rs", "Entries"),
     ("src/core/gossip/detector.rs", "Detector"),
@@ -216,6 +218,12 @@ fn impure(text: &str) -> Vec<&str> {
         .collect()
 }
 
+/// Returns true if a file outside the SWIM module names foca in its code or its tests.
+fn leaks_foca(path: &str, text: &str) -> bool {
+    let is_swim = path.strip_prefix(SWIM).is_some_and(|rest| rest == ".rs" || rest.starts_with('/'));
+    !is_swim && !words(text, &["foca"]).is_empty()
+}
+
 fn sleeps(text: &str) -> bool {
     code(text).contains("sleep(")
 }
@@ -292,6 +300,17 @@ fn the_api_knows_no_gossip() {
     none(found.map(|(path, _)| path).collect(), "http shows snapshots");
     assert_eq!(words("use crate::{api, gossip::Peer};", BELOW_HTTP), ["gossip"]);
     assert_eq!(words("use crate::config::gossip_addr; // gossip", BELOW_HTTP), [""; 0]);
+}
+
+#[test]
+fn only_the_swim_module_names_foca() {
+    let files = files(".rs").into_iter().filter(|(path, _)| path.starts_with("src/"));
+    let found = files.filter(|(path, text)| leaks_foca(path, text));
+    none(found.map(|(path, _)| path).collect(), "use the types of gossip::swim instead of foca's");
+    assert!(leaks_foca("src/core/gossip/peer.rs", "impl foca::Identity for Peer {}"));
+    assert!(leaks_foca("src/core/gossip/swimming.rs", "use foca as engine;"));
+    assert!(!leaks_foca("src/core/gossip/swim/foca_adapter.rs", "use foca::Foca;"));
+    assert!(!leaks_foca("src/core/gossip.rs", "use swim::foca_adapter::Backlog; // foca::Foca"));
 }
 
 #[test]
