@@ -3,6 +3,7 @@
 
 mod belonging;
 mod chronik;
+mod client;
 mod driver;
 mod etcd;
 mod fault;
@@ -10,21 +11,21 @@ mod flag;
 mod health;
 mod hooks;
 mod kind;
-mod lines;
 mod nats;
 mod preflight;
 mod program;
 mod rabbitmq;
 mod redis;
-mod request;
 mod secret;
 mod seen;
-mod tls;
-mod url;
 mod zookeeper;
 
 pub use self::{
     belonging::{Belonging, adopted},
+    client::{
+        tls::TlsFiles,
+        url::{Schemes, Url},
+    },
     driver::{
         Answer, Ask, Changing, DataError, DataPlace, Driver, Identity, Lack, MemberChange, ServerMember,
         Sight,
@@ -34,7 +35,5 @@ pub use self::{
     health::{LocalServerState, MemberHealth, Replication},
     kind::{DataWords, DefaultEndpoint, Facts, Kind, Recovery},
     seen::{Leader, Seen, SeenMember, SeenWait},
-    tls::TlsFiles,
-    url::{Schemes, Url},
 };
 pub(crate) use self::{health::ServerHealth, preflight::check_files, program::run as run_program};

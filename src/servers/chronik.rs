@@ -12,13 +12,13 @@ use tokio::{net::TcpStream, sync::watch, time::timeout};
 
 use self::agreement::{Agreement, Peer, View};
 use super::{
+    client::http::Client,
     driver::{
         ASK_WITHIN, Answer, Ask, AskError, Changing, DataError, DataPlace, Driver, Fault, Identity,
         MemberChange, SIGHT_WITHIN, ServerMember, Sight,
     },
     health::MemberHealth,
     kind::{DefaultEndpoint, Facts, Kind},
-    request::Client,
 };
 use crate::{admission, bootstrap::Founding, node::Endpoints};
 

@@ -25,13 +25,13 @@ use self::{
     session::{Session, is_refusal},
 };
 use super::{
+    client::http::Client,
     driver::{
         ASK_WITHIN, Answer, Ask, AskError, CHANGE_WITHIN, Changing, DataError, DataPlace, Driver, Fault,
         Identity, MemberChange, ServerMember, Sight,
     },
     health::MemberHealth,
     kind::{DataWords, DefaultEndpoint, Facts, Kind, Recovery},
-    request::Client,
 };
 use crate::{
     admission,

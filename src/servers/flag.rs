@@ -7,6 +7,7 @@ use chronik_providers::{expand_path, nearest};
 
 use super::{
     chronik::{self, Chronik},
+    client::{http::Client, tls::TlsFiles, url::Url},
     driver::Driver,
     etcd::{self, Etcd},
     hooks::{self, Hooks},
@@ -14,9 +15,6 @@ use super::{
     nats::{self, Nats},
     rabbitmq::{self, RabbitMq},
     redis::{self, Redis},
-    request::Client,
-    tls::TlsFiles,
-    url::Url,
     zookeeper::{self, ZooKeeper},
 };
 use crate::{choice::Choice as _, node::Endpoints, signing::NodeKey};

@@ -22,14 +22,16 @@ use self::{
     user::User,
 };
 use super::{
+    client::{
+        tls::TlsFiles,
+        url::{Schemes, Url, address},
+    },
     driver::{
         ASK_WITHIN, Answer, Ask, AskError, CHANGE_WITHIN, Changing, DataError, DataPlace, Driver, Fault,
         Identity, MemberChange, ServerMember,
     },
     health::{MemberHealth, Replication},
     kind::{DefaultEndpoint, Facts, Kind},
-    tls::TlsFiles,
-    url::{Schemes, Url, address},
 };
 use crate::{
     admission,

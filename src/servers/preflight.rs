@@ -3,8 +3,8 @@
 use std::path::Path;
 
 #[cfg(feature = "tls")]
-use super::tls::connector;
-use super::{fault::Fault, flag::ServerFlag, hooks, redis::port::Login, secret, tls::TlsFiles};
+use super::client::tls::connector;
+use super::{client::tls::TlsFiles, fault::Fault, flag::ServerFlag, hooks, redis::port::Login, secret};
 
 /// Opens and parses each configured file. Returns one message for each unusable file, beginning with its flag.
 pub(crate) fn check_files(server: Option<&ServerFlag>, files: &TlsFiles) -> Vec<String> {

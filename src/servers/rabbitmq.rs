@@ -14,6 +14,10 @@ use tokio::time::timeout;
 
 use self::{inventory::Inventory, node::Node, plan::Plan, status::Status};
 use super::{
+    client::{
+        tls::TlsFiles,
+        url::{Schemes, Url, address},
+    },
     driver::{
         ASK_WITHIN, Answer, Ask, AskError, CHANGE_WITHIN, Changing, DataError, DataPlace, Driver, Fault,
         Identity, Lack, MemberChange, SIGHT_WITHIN, ServerMember,
@@ -21,8 +25,6 @@ use super::{
     health::{MemberHealth, Replication},
     kind::{DefaultEndpoint, Facts, Kind},
     secret,
-    tls::TlsFiles,
-    url::{Schemes, Url, address},
 };
 use crate::{admission, bootstrap::Founding, node::Endpoints};
 

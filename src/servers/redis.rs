@@ -17,14 +17,16 @@ use self::{
     port::{Login, Port},
 };
 use super::{
+    client::{
+        tls::TlsFiles,
+        url::{Schemes, Url},
+    },
     driver::{
         ASK_WITHIN, Answer, Ask, AskError, CHANGE_WITHIN, Changing, DataError, DataPlace, Driver, Fault,
         Identity, MemberChange, ServerMember, Sight,
     },
     health::{MemberHealth, Replication},
     kind::{DefaultEndpoint, Facts, Kind, Recovery},
-    tls::TlsFiles,
-    url::{Schemes, Url},
 };
 use crate::{admission, bootstrap::Founding, node::Endpoints};
 

@@ -21,6 +21,10 @@ use self::{
     session::Reconfiguration,
 };
 use super::{
+    client::{
+        tls::TlsFiles,
+        url::{Url, authority},
+    },
     driver::{
         ASK_WITHIN, Answer, Ask, AskError, CHANGE_WITHIN, Changing, DataError, DataPlace, Driver, Fault,
         Identity, MemberChange, SIGHT_WITHIN, ServerMember,
@@ -28,8 +32,6 @@ use super::{
     health::MemberHealth,
     kind::{DataWords, Facts, Kind, Recovery},
     secret,
-    tls::TlsFiles,
-    url::{Url, authority},
 };
 use crate::{admission, bootstrap::Founding, node::Endpoints};
 

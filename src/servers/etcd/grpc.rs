@@ -9,9 +9,11 @@ use tokio::{
 };
 
 use crate::servers::{
+    client::{
+        http::{Client, MOST, unreachable},
+        tls,
+    },
     driver::Fault,
-    request::{Client, MOST, unreachable},
-    tls,
 };
 
 const GRPC: &str = "application/grpc";

@@ -22,8 +22,8 @@ use super::{
 use crate::{
     bootstrap::ServerId,
     servers::{
+        client::url::Url,
         driver::{Answer, AskError, Fault, Identity, ServerMember},
-        url::Url,
     },
 };
 

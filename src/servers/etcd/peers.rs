@@ -7,10 +7,9 @@ use tokio::sync::watch;
 
 use super::messages::{Member, hex};
 use crate::servers::{
+    client::{http::Client, url::Url},
     driver::{AskError, Fault, SIGHT_WITHIN, ServerMember},
     health::MemberHealth,
-    request::Client,
-    url::Url,
 };
 
 const MEMBERS: &str = "/members";

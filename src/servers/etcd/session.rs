@@ -12,8 +12,8 @@ use super::{
     messages::{LOGIN, Login, LoginRequest, Method},
 };
 use crate::servers::{
+    client::http::{Client, hidden},
     driver::{AskError, Fault},
-    request::{Client, hidden},
 };
 
 /// Timeout of a login, which costs etcd a bcrypt hash and a Raft entry.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::{handshake::ServerInfo, user::User};
-use crate::servers::{driver::Fault, lines::Lines};
+use crate::servers::{client::line_protocol::Lines, driver::Fault};
 
 /// Read limit for the replies to one request. Stream reports take about 1 kB per replica, and by default NATS disconnects a client
 /// that has more than this pending (`max_pending`).

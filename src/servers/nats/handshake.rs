@@ -12,7 +12,10 @@ use std::{
 use serde::Deserialize;
 use tokio::time::{sleep, timeout};
 
-use crate::servers::{driver::Fault, lines::Lines, tls::TlsFiles, url::Url};
+use crate::servers::{
+    client::{line_protocol::Lines, tls::TlsFiles, url::Url},
+    driver::Fault,
+};
 
 /// Time to wait for a plain `INFO` before also trying to speak first. A healthy server sends it as soon as it accepts.
 const SPEAK_FIRST_AFTER: Duration = Duration::from_millis(250);

@@ -19,10 +19,12 @@ use tokio::{
 };
 
 use crate::servers::{
+    client::{
+        http::unreachable,
+        tls::{self, TlsFiles},
+        url::Url,
+    },
     driver::Fault,
-    request::unreachable,
-    tls::{self, TlsFiles},
-    url::Url,
 };
 
 /// The protocol version since Erlang 23, the oldest that runs RabbitMQ 3.10.

@@ -13,7 +13,10 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::handshake::{self, Stream};
-use crate::servers::{driver::Fault, tls::TlsFiles, url::Url};
+use crate::servers::{
+    client::{tls::TlsFiles, url::Url},
+    driver::Fault,
+};
 
 /// Limit for one message. A queue takes about 300 bytes of the inventory, so this allows 50,000.
 const MAX_MESSAGE: usize = 16 << 20;

@@ -8,11 +8,13 @@ use tokio::time::timeout;
 
 use super::list::{self, Info, Monitor};
 use crate::servers::{
+    client::{
+        line_protocol::Lines,
+        tls::{self, TlsFiles},
+        url::Url,
+    },
     driver::{AskError, Fault},
-    lines::Lines,
     secret,
-    tls::{self, TlsFiles},
-    url::Url,
 };
 
 /// Timeout for one connection with all its commands. A poll makes up to three in sequence, and has four seconds.

@@ -7,7 +7,7 @@ use chronik_providers::{Address, Host};
 
 use crate::{
     node::Endpoints,
-    servers::{driver::ServerMember, kind::DefaultEndpoint, url::authority},
+    servers::{client::url::authority, driver::ServerMember, kind::DefaultEndpoint},
 };
 
 /// The quorum port, whose address identifies a member.

@@ -3,10 +3,12 @@
 use std::{fmt, time::Duration};
 
 use crate::servers::{
+    client::{
+        line_protocol::Lines,
+        tls::{self, TlsFiles},
+        url::{Schemes, Url},
+    },
     driver::{AskError, Fault, SIGHT_WITHIN},
-    lines::Lines,
-    tls::{self, TlsFiles},
-    url::{Schemes, Url},
 };
 
 /// `tls://HOST:PORT` selects TLS. A plain port is written without a scheme.

@@ -3,8 +3,8 @@
 
 use super::port::Port;
 use crate::servers::{
+    client::line_protocol::Lines,
     driver::{AskError, Fault},
-    lines::Lines,
 };
 
 /// Name of the request, for errors.

@@ -8,11 +8,11 @@ use tokio::{
 };
 
 use super::{
-    driver::Fault,
-    request::unreachable,
+    http::unreachable,
     tls::{self, TlsFiles},
     url::Url,
 };
+use crate::servers::driver::Fault;
 
 /// Default read limit per connection: twice the size of a detailed list of a hundred servers.
 const MAX_BYTES: u64 = 512 << 10;
@@ -21,7 +21,7 @@ trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// A connection to a server.
-pub(super) struct Lines {
+pub(crate) struct Lines {
     stream: BufReader<Box<dyn Stream>>,
     limit: u64,
     /// Bytes that may still be read.
@@ -33,7 +33,7 @@ pub(super) struct Lines {
 
 impl Lines {
     /// Connects without TLS.
-    pub(super) async fn open(url: &Url) -> Result<Self, Fault> {
+    pub(crate) async fn open(url: &Url) -> Result<Self, Fault> {
         let stream = TcpStream::connect(url.authority()).await.map_err(|error| unreachable(&error))?;
         Ok(Self {
             stream: BufReader::new(Box::new(stream)),
@@ -44,27 +44,27 @@ impl Lines {
     }
 
     /// Upgrades the connection to TLS, discarding any unread plain text.
-    pub(super) async fn secured(self, url: &Url, files: &TlsFiles) -> Result<Self, Fault> {
+    pub(crate) async fn secured(self, url: &Url, files: &TlsFiles) -> Result<Self, Fault> {
         let stream = tls::secured(self.stream.into_inner(), url, files).await?;
         Ok(Self { stream: BufReader::new(Box::new(stream)), is_handshake_unconfirmed: true, ..self })
     }
 
     /// Allows `limit` bytes to be read from now on.
-    pub(super) fn reset_limit(&mut self, limit: u64) {
+    pub(crate) fn reset_limit(&mut self, limit: u64) {
         (self.limit, self.left) = (limit, limit);
     }
 
-    pub(super) async fn send(&mut self, text: &str) -> Result<(), Fault> {
+    pub(crate) async fn send(&mut self, text: &str) -> Result<(), Fault> {
         self.send_bytes(text.as_bytes()).await
     }
 
-    pub(super) async fn send_bytes(&mut self, bytes: &[u8]) -> Result<(), Fault> {
+    pub(crate) async fn send_bytes(&mut self, bytes: &[u8]) -> Result<(), Fault> {
         self.stream.write_all(bytes).await.map_err(|error| self.fault(&error))?;
         self.stream.flush().await.map_err(|error| self.fault(&error))
     }
 
     /// Reads one line and strips its terminator.
-    pub(super) async fn line(&mut self) -> Result<String, Fault> {
+    pub(crate) async fn line(&mut self) -> Result<String, Fault> {
         let mut line = Vec::new();
         let read = (&mut self.stream).take(self.left).read_until(b'\n', &mut line).await;
         self.finish_read(read, line.ends_with(b"\n"))?;
@@ -72,7 +72,7 @@ impl Lines {
     }
 
     /// Reads a body of `length` bytes and the CRLF that follows it.
-    pub(super) async fn body(&mut self, length: u64) -> Result<Vec<u8>, Fault> {
+    pub(crate) async fn body(&mut self, length: u64) -> Result<Vec<u8>, Fault> {
         let body = self.bytes(length).await?;
         if self.bytes(2).await? != b"\r\n" {
             return Err(Fault::not_understood("a message does not have its declared length"));
@@ -81,7 +81,7 @@ impl Lines {
     }
 
     /// Reads exactly `length` bytes.
-    pub(super) async fn bytes(&mut self, length: u64) -> Result<Vec<u8>, Fault> {
+    pub(crate) async fn bytes(&mut self, length: u64) -> Result<Vec<u8>, Fault> {
         let mut bytes = Vec::new();
         let read = (&mut self.stream).take(length.min(self.left)).read_to_end(&mut bytes).await;
         self.finish_read(read, bytes.len() as u64 == length)?;
@@ -89,7 +89,7 @@ impl Lines {
     }
 
     /// Reads until the server closes the connection. An empty reply is an error.
-    pub(super) async fn until_closed(&mut self) -> Result<Vec<u8>, Fault> {
+    pub(crate) async fn until_closed(&mut self) -> Result<Vec<u8>, Fault> {
         let mut bytes = Vec::new();
         let read = (&mut self.stream).take(self.left).read_to_end(&mut bytes).await;
         self.finish_read(read, (1..self.left).contains(&(bytes.len() as u64)))?;

@@ -21,28 +21,30 @@ use tokio::{
 };
 
 use super::{
-    driver::{AskError, Fault},
-    secret,
     tls::{self, TlsFiles},
     url::Url,
 };
+use crate::servers::{
+    driver::{AskError, Fault},
+    secret,
+};
 
 /// Maximum size of a response body. A list of a hundred members with long names takes a tenth of this.
-pub(super) const MOST: usize = 256 << 10;
+pub(crate) const MOST: usize = 256 << 10;
 
 /// Maximum size of the body of an error response.
 const MOST_WORDS: usize = 4 << 10;
 
 /// The headers and body of a successful response.
 #[derive(Debug)]
-pub(super) struct Reply {
-    pub(super) headers: HeaderMap,
-    pub(super) body: Bytes,
+pub(crate) struct Reply {
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Bytes,
 }
 
 /// An HTTP client for one port of a server.
 #[derive(Debug, Clone)]
-pub(super) struct Client {
+pub(crate) struct Client {
     url: Url,
     tls: TlsFiles,
     shows: Shown,
@@ -68,46 +70,46 @@ enum Length {
 }
 
 impl Client {
-    pub(super) fn new(url: Url, tls: TlsFiles) -> Self {
+    pub(crate) fn new(url: Url, tls: TlsFiles) -> Self {
         Self { url, tls, shows: Shown::Nothing }
     }
 
     /// Returns a client that sends the server's admin credential in this header.
-    pub(super) fn with_secret(self, header: &'static str) -> Self {
+    pub(crate) fn with_secret(self, header: &'static str) -> Self {
         Self { shows: Shown::Secret(header), ..self }
     }
 
     /// Returns a client for the same port that sends this auth token.
-    pub(super) fn with_token(&self, token: HeaderValue) -> Self {
+    pub(crate) fn with_token(&self, token: HeaderValue) -> Self {
         Self { shows: Shown::Token(token), ..self.clone() }
     }
 
     /// Returns a client for another host and port, with the same scheme and certificates. It sends no credential.
-    pub(super) fn elsewhere(&self, host: Host, port: u16) -> Self {
+    pub(crate) fn elsewhere(&self, host: Host, port: u16) -> Self {
         let url = Url { host, port, ..self.url.clone() };
         Self { url, tls: self.tls.clone(), shows: Shown::Nothing }
     }
 
     /// Reads the server's admin credential, if a secret file is configured.
-    pub(super) fn secret(&self) -> Result<Option<String>, Fault> {
+    pub(crate) fn secret(&self) -> Result<Option<String>, Fault> {
         self.tls.secret.as_deref().map(secret::read).transpose()
     }
 
-    pub(super) fn tls(&self) -> &TlsFiles {
+    pub(crate) fn tls(&self) -> &TlsFiles {
         &self.tls
     }
 
-    pub(super) fn url(&self) -> &Url {
+    pub(crate) fn url(&self) -> &Url {
         &self.url
     }
 
     /// Adds the server's address and the request path to a fault.
-    pub(super) fn fault(&self, path: &str, fault: Fault) -> AskError {
+    pub(crate) fn fault(&self, path: &str, fault: Fault) -> AskError {
         AskError { place: self.url.to_string(), path: path.to_owned(), fault }
     }
 
     /// POSTs `body` to `path`, or GETs `path` without one. Takes at most `within`, plus [`tls::diagnose`] if the connection breaks.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         path: &str,
         body: Option<Bytes>,
@@ -118,7 +120,7 @@ impl Client {
 
     /// GETs `path` and returns only the start of the body. For responses of unbounded length whose useful part comes
     /// first.
-    pub(super) async fn start_of(&self, path: &str, within: Duration) -> Result<Bytes, AskError> {
+    pub(crate) async fn start_of(&self, path: &str, within: Duration) -> Result<Bytes, AskError> {
         self.ask_within(path, None, Length::Start, within).await.map(|reply| reply.body)
     }
 
@@ -168,7 +170,7 @@ impl Client {
 }
 
 /// Builds a header value that is marked as sensitive, so that it is never logged.
-pub(super) fn hidden(word: &str) -> Result<HeaderValue, Fault> {
+pub(crate) fn hidden(word: &str) -> Result<HeaderValue, Fault> {
     let mut value = HeaderValue::from_str(word).map_err(|error| Fault::Secret(error.to_string()))?;
     value.set_sensitive(true);
     Ok(value)
@@ -191,7 +193,7 @@ fn request(url: &Url, path: &str, body: Option<Bytes>) -> Request<Full<Bytes>> {
 }
 
 /// Converts a failed connection attempt into a fault.
-pub(super) fn unreachable(error: &io::Error) -> Fault {
+pub(crate) fn unreachable(error: &io::Error) -> Fault {
     // Strip the redundant number from "Connection refused (os error 111)".
     let text = error.to_string();
     Fault::Unreachable(text.split(" (os error").next().unwrap_or(&text).to_lowercase())

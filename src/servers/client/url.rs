@@ -30,14 +30,14 @@ pub struct Schemes {
 }
 
 /// The schemes `http://` and `https://`.
-pub(super) const HTTP: Schemes = Schemes { plain: "http", secure: "https", port: 2379 };
+pub(crate) const HTTP: Schemes = Schemes { plain: "http", secure: "https", port: 2379 };
 
 impl Url {
     /// Parses a URL that has one of these schemes.
     ///
     /// # Errors
     /// Fails if the URL is invalid. The message is worded to follow the flag's value.
-    pub(super) fn read(text: &str, schemes: Schemes) -> Result<Self, String> {
+    pub(crate) fn read(text: &str, schemes: Schemes) -> Result<Self, String> {
         let Schemes { plain, secure, port } = schemes;
         let shape = || {
             format!(
@@ -70,7 +70,7 @@ impl Url {
 }
 
 /// Formats a host and port as in a URL, with brackets around an IPv6 address.
-pub(super) fn authority(host: &Host, port: u16) -> String {
+pub(crate) fn authority(host: &Host, port: u16) -> String {
     match host {
         Host::Ip(std::net::IpAddr::V6(ip)) => format!("[{ip}]:{port}"),
         Host::Ip(std::net::IpAddr::V4(ip)) => format!("{ip}:{port}"),
@@ -95,7 +95,7 @@ impl fmt::Display for Url {
 
 /// Formats a host and port reported by a server in the form that agents advertise, with brackets around an IPv6
 /// address.
-pub(super) fn address(host: &str, port: impl fmt::Display) -> String {
+pub(crate) fn address(host: &str, port: impl fmt::Display) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 

@@ -2,7 +2,7 @@
 //! effect immediately.
 
 #[cfg(feature = "tls")]
-pub(super) mod connector;
+pub(crate) mod connector;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -11,7 +11,8 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::{driver::Fault, url::Url};
+use super::url::Url;
+use crate::servers::driver::Fault;
 
 /// Timeout of [`diagnose`]: the part of a member probe's two seconds that its request leaves unused.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(400);
@@ -30,7 +31,7 @@ pub struct TlsFiles {
 }
 
 /// Performs the TLS handshake. With TLS 1.3, a rejected client certificate only fails the next read or write: see [`diagnose`].
-pub(super) async fn secured<S: AsyncRead + AsyncWrite + Unpin>(
+pub(crate) async fn secured<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     url: &Url,
     files: &TlsFiles,
@@ -40,7 +41,7 @@ pub(super) async fn secured<S: AsyncRead + AsyncWrite + Unpin>(
 
 /// Like [`secured`], offering these application protocols.
 #[cfg(feature = "tls")]
-pub(super) async fn secured_with_alpn<S: AsyncRead + AsyncWrite + Unpin>(
+pub(crate) async fn secured_with_alpn<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     url: &Url,
     files: &TlsFiles,
@@ -66,7 +67,7 @@ pub(super) async fn secured_with_alpn<S: AsyncRead + AsyncWrite + Unpin>(
 /// Always fails in a build without TLS.
 #[cfg(not(feature = "tls"))]
 #[expect(clippy::unused_async, reason = "same signature as with TLS")]
-pub(super) async fn secured_with_alpn<S: AsyncRead + AsyncWrite + Unpin>(
+pub(crate) async fn secured_with_alpn<S: AsyncRead + AsyncWrite + Unpin>(
     _: S,
     _: &Url,
     _: &TlsFiles,
@@ -79,7 +80,7 @@ pub(super) async fn secured_with_alpn<S: AsyncRead + AsyncWrite + Unpin>(
 ///
 /// Many servers just close or stall a mismatched connection, which looks like a crash. One more connection, which carries no
 /// password, tells the two apart. Not for protocols that send a plain greeting before TLS.
-pub(super) async fn diagnose(url: &Url, files: &TlsFiles, fault: Fault) -> Fault {
+pub(crate) async fn diagnose(url: &Url, files: &TlsFiles, fault: Fault) -> Fault {
     let mismatch = async {
         match (&fault, url.is_secure) {
             (Fault::Broken(_) | Fault::NotUnderstood(_) | Fault::Silent(_), false) => {
