@@ -11,7 +11,6 @@ mod client;
 mod condition;
 mod configuration;
 mod consent;
-mod data_dir;
 pub mod debug;
 pub mod demo;
 mod demo_keys;
@@ -37,7 +36,6 @@ mod sentence;
 pub mod settings;
 pub mod show;
 mod table;
-mod template;
 mod verify;
 mod view;
 pub mod voters;
@@ -48,11 +46,11 @@ use clap::{Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcomma
 
 pub use self::{
     client::ClientError,
-    error::{CliError, DemoError, ExecError, KeyFault, ProofFault},
+    error::{CliError, DemoError, KeyFault, ProofFault},
     output::{Outcome, Output},
-    template::TemplateError,
 };
 use crate::config::Options;
+pub use crate::servers::launch::{error::ExecError, template::TemplateError};
 
 /// Discovery and bootstrap sidecar for clustered servers that also repairs the cluster.
 #[derive(Debug, Parser)]

@@ -11,6 +11,7 @@ mod flag;
 mod health;
 mod hooks;
 mod kind;
+pub(crate) mod launch;
 mod nats;
 mod preflight;
 mod program;

@@ -3,14 +3,10 @@
 mod catalog;
 mod chronik;
 mod etcd;
-pub(super) mod file;
-mod launch;
 mod nats;
 mod nats_file;
 mod rabbitmq;
 mod redis;
-mod setting;
-mod start;
 #[cfg(test)]
 mod tests;
 mod yaml;
@@ -24,18 +20,19 @@ use std::{
 
 use clap::Args;
 
-use self::{
-    catalog::Template,
-    launch::Launch,
-    start::{Attested, Start},
+use self::catalog::Template;
+use super::{error::CliError, output::Output};
+use crate::servers::{
+    DataWords, Kind,
+    launch::{
+        command::Launch,
+        data_dir,
+        error::ExecError,
+        file,
+        start::{Attested, Start},
+        template::{Filler, TemplateError},
+    },
 };
-use super::{
-    data_dir,
-    error::{CliError, ExecError},
-    output::Output,
-    template::{Filler, TemplateError},
-};
-use crate::servers::{DataWords, Kind};
 
 /// The flags of `exec` that control the server's generated configuration.
 #[derive(Debug, Args)]

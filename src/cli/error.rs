@@ -1,13 +1,9 @@
 //! Defines the error types of the CLI commands.
 
-use std::{ffi::OsString, io, path::PathBuf};
+use std::{io, path::PathBuf};
 
-use super::{client::ClientError, template::TemplateError};
-use crate::{
-    servers::{AskError, DataError},
-    token::TokenError,
-    wire::KeyError,
-};
+use super::client::ClientError;
+use crate::{servers::launch::error::ExecError, token::TokenError, wire::KeyError};
 
 /// An error that stops a CLI command.
 #[derive(Debug, thiserror::Error)]
@@ -105,41 +101,6 @@ pub enum DemoError {
     /// All agents exited unexpectedly. Holds the last log line of the first agent.
     #[error("all agents have exited; the first agent's log ends with: {0}")]
     AllEnded(String),
-}
-
-/// An error that prevents `exec` from starting the server.
-#[derive(Debug, thiserror::Error)]
-pub enum ExecError {
-    /// A template could not be rendered.
-    #[error(transparent)]
-    Template(#[from] TemplateError),
-    /// The flags or the server's configuration are invalid, such as a template without an `--output`.
-    #[error("{0}")]
-    Usage(&'static str),
-    /// The server's data could not be read.
-    #[error(transparent)]
-    Data(#[from] DataError),
-    /// The file containing the server's admin credential is unreadable or invalid.
-    #[error(transparent)]
-    Secret(#[from] AskError),
-    /// A file cannot be read or written.
-    #[error("{what} {}: {error}", path.display())]
-    File {
-        /// A description of the failed operation, such as `cannot read`.
-        what: &'static str,
-        /// The path of the file.
-        path: PathBuf,
-        /// The underlying I/O error.
-        error: io::Error,
-    },
-    /// The operating system could not execute the command.
-    #[error("cannot start {command:?}: {error}")]
-    Start {
-        /// The program name.
-        command: OsString,
-        /// The underlying I/O error.
-        error: io::Error,
-    },
 }
 
 /// An error in the key file given to `keys install`. The message never includes the file's content.

@@ -20,20 +20,25 @@ use super::{
     at::At,
     client::{Client, LOOK},
     condition::{Asker, Condition, Waited},
-    configuration::{Configuration, file::Rendered},
-    data_dir::{self, DataDir, Found},
+    configuration::Configuration,
     error::CliError,
     output::{Outcome, Output},
-    template::Filler,
     waiting::Waiting,
 };
 use crate::{
     api::{self, founding::ServerRequest},
     node::Endpoints,
-    servers::{DataPlace, ServerFlag, TlsFiles},
+    servers::{
+        DataPlace, ServerFlag, TlsFiles,
+        launch::{
+            data_dir::{self, DataDir, Found},
+            file::Rendered,
+            template::Filler,
+        },
+    },
 };
 
-pub use super::error::ExecError;
+pub use crate::servers::launch::error::ExecError;
 
 /// The interval at which a waiting server's state is reported to the agent. Each report that the server has no data
 /// stays fresh for three seconds.

@@ -7,8 +7,11 @@ use std::{
 
 use chronik_providers::{expand_path, text};
 
-use super::{chronik, etcd, file, nats, rabbitmq, redis, start::Start, zookeeper};
-use crate::{cli::error::ExecError, servers::Kind};
+use super::{chronik, etcd, nats, rabbitmq, redis, zookeeper};
+use crate::servers::{
+    Kind,
+    launch::{error::ExecError, file, start::Start},
+};
 
 const ETCD: &str = include_str!("../templates/etcd.args");
 const ETCD_JOIN: &str = include_str!("../templates/etcd.join");

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use toml::{Table, Value};
 
-use super::{
+use crate::servers::launch::{
+    error::ExecError,
     setting::{Setting, refuse},
     start::Start,
 };
-use crate::cli::error::ExecError;
 
 pub(super) const PROGRAMS: &[&str] = &["chronik-server"];
 

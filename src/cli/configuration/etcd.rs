@@ -6,16 +6,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{
-    file::{Rendered, read},
-    launch::Launch,
-    setting::{Setting, is_loopback, refuse, resolve, split_address},
-    start::Start,
-    yaml::Document,
-};
-use crate::{
-    cli::{error::ExecError, template::Filler},
-    servers::DataPlace,
+use super::yaml::Document;
+use crate::servers::{
+    DataPlace,
+    launch::{
+        command::Launch,
+        error::ExecError,
+        file::{Rendered, read},
+        setting::{Setting, is_loopback, refuse, resolve, split_address},
+        start::Start,
+        template::Filler,
+    },
 };
 
 pub(super) const PROGRAMS: &[&str] = &["etcd"];

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{
+use super::nats_file::Outline;
+use crate::servers::launch::{
+    error::ExecError,
     file::Rendered,
-    nats_file::Outline,
     setting::{Setting, is_loopback, refuse, resolve, split_address},
     start::Start,
 };
-use crate::cli::error::ExecError;
 
 pub(super) const PROGRAMS: &[&str] = &["nats-server"];
 const STORE: &[&str] =

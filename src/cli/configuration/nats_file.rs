@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, iter::Peekable, path::Path, vec};
 
-use super::{
+use crate::servers::launch::{
+    error::ExecError,
     setting::{Setting, refuse},
     start::Start,
 };
-use crate::cli::error::ExecError;
 
 /// The maximum nesting depth of blocks and includes, which also stops include cycles.
 const MAX_DEPTH: usize = 32;

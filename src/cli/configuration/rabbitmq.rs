@@ -6,13 +6,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{
+use crate::servers::launch::{
+    command::Launch,
+    error::ExecError,
     file::matching,
-    launch::Launch,
     setting::{Setting, refuse},
     start::Start,
 };
-use crate::cli::error::ExecError;
 
 pub(super) const PROGRAMS: &[&str] = &["rabbitmq-server"];
 const CONFIG_FILE: &str = "RABBITMQ_CONFIG_FILE";

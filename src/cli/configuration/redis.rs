@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use super::{
+use crate::servers::launch::{
+    error::ExecError,
     file::matching,
     setting::{Setting, is_loopback, refuse},
     start::Start,
 };
-use crate::cli::error::ExecError;
 
 pub(super) const PROGRAMS: &[&str] = &["redis-server", "valkey-server"];
 /// The comment line that marks a merged file. It survives `CONFIG REWRITE`, which preserves comments.

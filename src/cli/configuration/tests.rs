@@ -6,6 +6,7 @@ use clap::FromArgMatches as _;
 use serde_json::json;
 
 use super::*;
+use crate::servers::launch::setting;
 
 const CLUSTER: &str = "--name=a --initial-advertise-peer-urls=http://10.0.0.1:2380 \
     --initial-cluster=a=http://10.0.0.1:2380,b=http://10.0.0.2:2380 --initial-cluster-token=c1 --initial-cluster-state=new";

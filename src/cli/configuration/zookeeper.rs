@@ -5,11 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{
+use crate::servers::launch::{
+    error::ExecError,
     setting::{Setting, refuse},
     start::Start,
 };
-use crate::cli::error::ExecError;
 
 pub(super) const PROGRAMS: &[&str] = &["org.apache.zookeeper.server.quorum.QuorumPeerMain", "zkServer.sh"];
 const COMMANDS: &str = "4lw.commands.whitelist";

@@ -5,10 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::cli::{
-    configuration::{Configuration, file::read_previous},
-    data_dir,
-    output::Output,
+use crate::{
+    cli::{configuration::Configuration, output::Output},
+    servers::launch::{data_dir, file::read_previous},
 };
 
 const DEFAULT: &str = "./data";

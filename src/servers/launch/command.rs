@@ -9,8 +9,10 @@ use std::{
     process::Command,
 };
 
-use super::setting::{Setting, refuse};
-use crate::cli::error::ExecError;
+use super::{
+    error::ExecError,
+    setting::{Setting, refuse},
+};
 
 const SHELLS: &[&str] = &["sh", "ash", "bash", "dash", "ksh", "zsh"];
 /// Wrappers that run the server in another file system root, where paths differ from those that `exec` sees.
@@ -20,15 +22,15 @@ const MAX_SCRIPT_BYTES: u64 = 64 * 1024;
 
 /// A command that is about to be started.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Launch {
-    pub(super) words: Vec<OsString>,
-    pub(super) env: BTreeMap<OsString, OsString>,
+pub(crate) struct Launch {
+    pub(crate) words: Vec<OsString>,
+    pub(crate) env: BTreeMap<OsString, OsString>,
     /// The names of the server's executable.
-    pub(super) programs: &'static [&'static str],
+    pub(crate) programs: &'static [&'static str],
 }
 
 impl Launch {
-    pub(super) fn into_command(self) -> Command {
+    pub(crate) fn into_command(self) -> Command {
         let mut words = self.words.into_iter();
         let mut command = Command::new(words.next().unwrap_or_default());
         command.args(words).env_clear().envs(self.env);
@@ -36,16 +38,16 @@ impl Launch {
     }
 
     /// Returns true if the command line names the server's executable, not just a wrapper.
-    pub(super) fn names_server(&self) -> bool {
+    pub(crate) fn names_server(&self) -> bool {
         self.position(&self.expanded()).is_some()
     }
 
     /// Returns true if the server is not started through a script or container, so all of its settings are visible.
-    pub(super) fn is_direct(&self) -> bool {
+    pub(crate) fn is_direct(&self) -> bool {
         self.names_server() && self.inline_script().is_none() && !self.is_in_container()
     }
 
-    pub(super) fn is_in_container(&self) -> bool {
+    pub(crate) fn is_in_container(&self) -> bool {
         self.expanded()
             .iter()
             .take_while(|word| !self.is_program(word))
@@ -53,14 +55,14 @@ impl Launch {
     }
 
     /// Returns the wrapper command: the arguments that precede the server's executable.
-    pub(super) fn wrapper(&self) -> Vec<String> {
+    pub(crate) fn wrapper(&self) -> Vec<String> {
         let mut words = self.expanded();
         words.truncate(self.position(&words).unwrap_or(0));
         words
     }
 
     /// Returns the server's arguments. An unknown wrapper is assumed to forward its own arguments to the server.
-    pub(super) fn arguments(&self) -> Vec<String> {
+    pub(crate) fn arguments(&self) -> Vec<String> {
         let words = self.expanded();
         let first = self.position(&words).unwrap_or(0) + 1;
         words.into_iter().skip(first).collect()
@@ -68,7 +70,7 @@ impl Launch {
 
     /// Returns the last flag with one of these names. Accepts one or two dashes, and a value after `=` or in the next
     /// argument. A flag without a value is `true`.
-    pub(super) fn flag(&self, names: &[&str]) -> Option<Setting> {
+    pub(crate) fn flag(&self, names: &[&str]) -> Option<Setting> {
         let words = self.arguments();
         words.iter().enumerate().rev().find_map(|(at, word)| {
             let next = words.get(at + 1).filter(|next| !next.starts_with('-'));
@@ -79,7 +81,7 @@ impl Launch {
     }
 
     /// Returns a non-empty environment variable, whether inherited or set as in `env NAME=VALUE server`.
-    pub(super) fn variable(&self, name: &str) -> Option<Setting> {
+    pub(crate) fn variable(&self, name: &str) -> Option<Setting> {
         let prefix = format!("{name}=");
         let assigned =
             self.wrapper().iter().rev().find_map(|word| word.strip_prefix(&prefix).map(str::to_owned));
@@ -88,14 +90,14 @@ impl Launch {
         (!value.is_empty()).then(|| Setting { origin: name.to_owned(), value })
     }
 
-    pub(super) fn unset(&mut self, name: &str) {
+    pub(crate) fn unset(&mut self, name: &str) {
         self.env.remove(OsStr::new(name));
         if self.is_direct() {
             self.words.retain(|word| !word.to_string_lossy().starts_with(&format!("{name}=")));
         }
     }
 
-    pub(super) fn append(&mut self, word: impl Into<OsString>) {
+    pub(crate) fn append(&mut self, word: impl Into<OsString>) {
         // The first word after `sh -c SCRIPT` becomes `$0`, which "$@" leaves out.
         let last = self.inline_script().filter(|(at, _)| at + 1 == self.words.len());
         if last.is_some_and(|(_, script)| !script.contains("$0") && !script.contains("${0")) {
@@ -105,7 +107,7 @@ impl Launch {
     }
 
     /// Replaces the path `old` with `new` in the argument that contains it.
-    pub(super) fn redirect(&mut self, old: &str, new: &Path) -> Result<(), ExecError> {
+    pub(crate) fn redirect(&mut self, old: &str, new: &Path) -> Result<(), ExecError> {
         for word in self.words.iter_mut().rev() {
             let prefix = word.to_str().and_then(|word| word.strip_suffix(old));
             if let Some(prefix) =
@@ -120,7 +122,7 @@ impl Launch {
     }
 
     /// Returns the text of the shell script that runs the server, without comment lines.
-    pub(super) fn script(&self) -> Option<String> {
+    pub(crate) fn script(&self) -> Option<String> {
         let text = self.inline_script().map(|(_, text)| text).or_else(|| self.script_file())?;
         let lines: Vec<&str> = text.lines().filter(|line| !line.trim_start().starts_with('#')).collect();
         let mut words = lines.iter().flat_map(|line| line.split([' ', '\t', ';', '"', '\'']));
@@ -129,7 +131,7 @@ impl Launch {
 
     /// Rejects a wrapper script that ignores its arguments, unless it contains `substitute`, which shows that it
     /// supplies the cluster settings itself.
-    pub(super) fn require_forwarding(&self, substitute: &str) -> Result<(), ExecError> {
+    pub(crate) fn require_forwarding(&self, substitute: &str) -> Result<(), ExecError> {
         let marks = ["$@", "${@", "$*", "${*", "$1", "${1", "$2", substitute];
         if self.script().is_none_or(|script| marks.iter().any(|mark| script.contains(mark))) {
             return Ok(());
@@ -141,7 +143,7 @@ impl Launch {
     }
 
     /// Returns the path of the server's executable.
-    pub(super) fn executable(&self) -> Option<PathBuf> {
+    pub(crate) fn executable(&self) -> Option<PathBuf> {
         let words = self.expanded();
         self.locate(&words[self.position(&words)?])
     }

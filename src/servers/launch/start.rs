@@ -3,25 +3,26 @@
 use std::path::{Path, PathBuf};
 
 use super::{
+    command::Launch,
+    error::ExecError,
     file::{self, Rendered},
-    launch::Launch,
     setting::{Setting, refuse, resolve},
+    template::Filler,
 };
-use crate::cli::{error::ExecError, template::Filler};
 
 /// The data directory whose state is reported to the agent.
 #[derive(Debug, Clone)]
-pub(super) struct Attested {
-    pub(super) dir: PathBuf,
+pub(crate) struct Attested {
+    pub(crate) dir: PathBuf,
     /// True if a driver reads the data at fixed paths, so the server must use exactly this directory. Otherwise a
     /// subdirectory is accepted too.
-    pub(super) is_exact: bool,
+    pub(crate) is_exact: bool,
 }
 
 impl Attested {
     /// Rejects a data directory setting that points outside the reported directory, where the agent would not notice
     /// data loss.
-    pub(super) fn check(&self, setting: &Setting) -> Result<(), ExecError> {
+    pub(crate) fn check(&self, setting: &Setting) -> Result<(), ExecError> {
         let (used, attested) = (resolve(&setting.value), resolve(&self.dir));
         if !setting.is_literal() || used == attested || !self.is_exact && used.starts_with(attested) {
             return Ok(());
@@ -32,45 +33,45 @@ impl Attested {
 }
 
 /// The working state for applying one built-in template. Nothing is written until all templates have been accepted.
-pub(super) struct Start<'a> {
-    pub(super) launch: &'a mut Launch,
-    pub(super) filler: &'a Filler,
-    pub(super) attested: Option<&'a Attested>,
-    pub(super) has_data: bool,
+pub(crate) struct Start<'a> {
+    pub(crate) launch: &'a mut Launch,
+    pub(crate) filler: &'a Filler,
+    pub(crate) attested: Option<&'a Attested>,
+    pub(crate) has_data: bool,
     /// The path of the generated file; empty for etcd, whose template gives flags.
-    pub(super) path: &'a Path,
+    pub(crate) path: &'a Path,
     /// The content of the generated file.
-    pub(super) text: String,
+    pub(crate) text: String,
     /// True if the server now maintains the generated file, so `text` was read from that file and is not written back.
-    pub(super) is_kept: bool,
+    pub(crate) is_kept: bool,
     /// The other files to write.
-    pub(super) files: &'a mut Vec<Rendered>,
+    pub(crate) files: &'a mut Vec<Rendered>,
     /// Messages for standard error.
-    pub(super) notes: &'a mut Vec<String>,
+    pub(crate) notes: &'a mut Vec<String>,
 }
 
 impl Start<'_> {
     /// Evaluates a template expression.
-    pub(super) fn value(&self, expression: &str) -> Result<String, ExecError> {
+    pub(crate) fn value(&self, expression: &str) -> Result<String, ExecError> {
         Ok(self.filler.fill("the server's configuration", &format!("{{{{ {expression} }}}}"))?)
     }
 
-    pub(super) fn check_data_dir(&self, setting: &Setting) -> Result<(), ExecError> {
+    pub(crate) fn check_data_dir(&self, setting: &Setting) -> Result<(), ExecError> {
         let attested = self.attested.filter(|_| !self.launch.is_in_container());
         attested.map_or(Ok(()), |attested| attested.check(setting))
     }
 
-    pub(super) fn is_generated(&self, path: impl AsRef<Path>) -> bool {
+    pub(crate) fn is_generated(&self, path: impl AsRef<Path>) -> bool {
         resolve(path) == resolve(self.path)
     }
 
     /// Reads a file as it will be when the server starts.
-    pub(super) fn read(&self, path: &Path) -> Result<String, ExecError> {
+    pub(crate) fn read(&self, path: &Path) -> Result<String, ExecError> {
         if self.is_generated(path) { Ok(self.text.clone()) } else { file::read(path, self.files) }
     }
 
     /// Passes the generated file to the server after `flag`, unless the command already names it.
-    pub(super) fn pass_file(&mut self, flag: Option<&str>) -> Result<(), ExecError> {
+    pub(crate) fn pass_file(&mut self, flag: Option<&str>) -> Result<(), ExecError> {
         if !self.launch.arguments().iter().any(|word| self.is_generated(word)) {
             self.launch.require_forwarding(&self.path.file_name().unwrap_or_default().to_string_lossy())?;
             flag.into_iter().for_each(|flag| self.launch.append(flag));
@@ -79,13 +80,13 @@ impl Start<'_> {
         Ok(())
     }
 
-    pub(super) fn note_replaced(&mut self, setting: &Setting) {
+    pub(crate) fn note_replaced(&mut self, setting: &Setting) {
         self.notes.push(format!("{} is superseded by the cluster settings", setting.origin));
     }
 
     /// Replaces the user's `file` with the generated copy on the command line, for a server that rewrites its
     /// configuration file.
-    pub(super) fn use_copy_of(&mut self, file: &str) -> Result<(), ExecError> {
+    pub(crate) fn use_copy_of(&mut self, file: &str) -> Result<(), ExecError> {
         let path = self.path.display();
         self.notes
             .push(format!("{file} is merged into {path} only until the server has data; then edit {path}"));

@@ -6,28 +6,28 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use crate::cli::error::ExecError;
+use super::error::ExecError;
 
 /// A value from a flag, an environment variable or a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Setting {
+pub(crate) struct Setting {
     /// The name as the user would search for it: `--name`, `ETCD_NAME` or `name in FILE`.
-    pub(super) origin: String,
-    pub(super) value: String,
+    pub(crate) origin: String,
+    pub(crate) value: String,
 }
 
 impl Setting {
-    pub(super) fn in_file(file: &Path, key: &str, value: impl Into<String>) -> Self {
+    pub(crate) fn in_file(file: &Path, key: &str, value: impl Into<String>) -> Self {
         Self { origin: format!("`{key}` in {}", file.display()), value: value.into() }
     }
 
     /// Returns false if a shell or a template has yet to expand the value, in which case it cannot be checked.
-    pub(super) fn is_literal(&self) -> bool {
+    pub(crate) fn is_literal(&self) -> bool {
         !["$", "`", "{{", "{%"].iter().any(|mark| self.value.contains(mark))
     }
 
     /// Fails if the setting has a literal value other than `expected`.
-    pub(super) fn require(&self, expected: &str) -> Result<(), ExecError> {
+    pub(crate) fn require(&self, expected: &str) -> Result<(), ExecError> {
         if !self.is_literal() || self.value == expected {
             return Ok(());
         }
@@ -35,7 +35,7 @@ impl Setting {
     }
 
     /// Fails if the setting's port differs from `port`, which the agent advertises for `endpoint`.
-    pub(super) fn require_port(&self, endpoint: &str, port: &str) -> Result<(), ExecError> {
+    pub(crate) fn require_port(&self, endpoint: &str, port: &str) -> Result<(), ExecError> {
         // Only the port is shown, because a URL may hold credentials.
         let found = split_address(self.value.rsplit('@').next().unwrap_or_default()).1;
         if !self.is_literal() || found == port {
@@ -46,7 +46,7 @@ impl Setting {
     }
 
     /// Fails if the setting differs from the secret `expected`. The error reveals neither value.
-    pub(super) fn require_secret(&self, expected: &str) -> Result<(), ExecError> {
+    pub(crate) fn require_secret(&self, expected: &str) -> Result<(), ExecError> {
         if self.value == expected {
             return Ok(());
         }
@@ -56,7 +56,7 @@ impl Setting {
 
     /// Returns the error for a setting that would override the agreed membership. Omits the value, which may contain
     /// credentials.
-    pub(super) fn overrides_membership(&self) -> ExecError {
+    pub(crate) fn overrides_membership(&self) -> ExecError {
         refuse(format!("{} would override the membership that the agents decided", self.origin), "remove it")
     }
 }
@@ -68,13 +68,13 @@ impl fmt::Display for Setting {
 }
 
 /// Builds a configuration error from a cause and a fix. It results in exit code 64.
-pub(super) fn refuse(cause: impl fmt::Display, fix: &str) -> ExecError {
+pub(crate) fn refuse(cause: impl fmt::Display, fix: &str) -> ExecError {
     // The public variant holds a static string, and the process exits after printing it.
     ExecError::Usage(format!("cannot start the server: {cause}; {fix}").leak())
 }
 
 /// Returns the absolute path with symlinks and `..` resolved. The path need not exist.
-pub(super) fn resolve(path: impl AsRef<Path>) -> PathBuf {
+pub(crate) fn resolve(path: impl AsRef<Path>) -> PathBuf {
     let mut resolved = std::env::current_dir().unwrap_or_default();
     for part in path.as_ref().components() {
         if part == Component::ParentDir {
@@ -88,10 +88,10 @@ pub(super) fn resolve(path: impl AsRef<Path>) -> PathBuf {
 }
 
 /// Splits `[HOST:]PORT` into host and port.
-pub(super) fn split_address(address: &str) -> (&str, &str) {
+pub(crate) fn split_address(address: &str) -> (&str, &str) {
     address.rsplit_once(':').unwrap_or(("", address))
 }
 
-pub(super) fn is_loopback(host: &str) -> bool {
+pub(crate) fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }

@@ -42,7 +42,7 @@ pub enum TemplateError {
 
 /// A template renderer, with variables taken from the bootstrap decision.
 #[derive(Debug, Clone)]
-pub(super) struct Filler {
+pub(crate) struct Filler {
     environment: Environment<'static>,
     values: Map<String, Json>,
     known: String,
@@ -58,7 +58,7 @@ pub(super) struct Filler {
 impl Filler {
     /// Creates a renderer whose variables are the `/v1/bootstrap` response, the `/v1/self` response as `node`, and the
     /// `--set` values.
-    pub(super) fn new(bootstrap: Json, node: Json, set: &[(String, String)]) -> Self {
+    pub(crate) fn new(bootstrap: Json, node: Json, set: &[(String, String)]) -> Self {
         let decision = bootstrap["decision"].as_str().unwrap_or_default().to_owned();
         let is_member = bootstrap["me"]["voter"] == true || bootstrap["members"].is_array();
         let recovers = bootstrap["recover"] == true;
@@ -95,22 +95,22 @@ impl Filler {
     }
 
     /// Defines a template variable unless the user has set it.
-    pub(super) fn set_default(&mut self, key: &str, value: &str) {
+    pub(crate) fn set_default(&mut self, key: &str, value: &str) {
         self.values.entry(key).or_insert_with(|| value.into());
     }
 
     /// Returns true if the decision is `join` and the local server has not been added to the cluster yet.
-    pub(super) fn is_to_be_admitted(&self) -> bool {
+    pub(crate) fn is_to_be_admitted(&self) -> bool {
         self.decision == "join" && !self.is_member
     }
 
     /// Returns true if the local server is recovering from quorum loss as the cluster's only member.
-    pub(super) fn recovers(&self) -> bool {
+    pub(crate) fn recovers(&self) -> bool {
         self.recovers
     }
 
     /// Renders the template `text`. `place` names its origin in error messages.
-    pub(super) fn fill(&self, place: &str, text: &str) -> Result<String, TemplateError> {
+    pub(crate) fn fill(&self, place: &str, text: &str) -> Result<String, TemplateError> {
         self.environment
             .render_str(text, Value::from(Serde(&self.values)))
             .map_err(|error| self.explain(place, text, &error))
@@ -243,7 +243,7 @@ fn label(server: &Value) -> Result<String, Error> {
 }
 
 /// Sanitises a name for use in a `NAME=URL,…` list by replacing special characters with `-`.
-pub(super) fn plain(name: &str) -> String {
+pub(crate) fn plain(name: &str) -> String {
     let keep = |char: char| if char.is_ascii_alphanumeric() || "-_.".contains(char) { char } else { '-' };
     name.chars().map(keep).collect()
 }
@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn etcd_gets_the_same_members_under_unique_names() {
-        let text = include_str!("templates/etcd.args");
+        let text = include_str!("../../cli/templates/etcd.args");
         assert_eq!(
             filler("bootstrap", 2, &[]).fill("etcd", text).unwrap(),
             "--name=box-2\n--initial-advertise-peer-urls=http://10.0.0.2:2380\n\
@@ -330,14 +330,16 @@ mod tests {
         let set = [("data_dir".to_owned(), "/data".to_owned())];
         let fill =
             |node: &Json, text| Filler::new(bootstrap.clone(), node.clone(), &set).fill("a template", text);
-        for text in [include_str!("templates/etcd.args"), include_str!("templates/chronik.toml")] {
+        for text in
+            [include_str!("../../cli/templates/etcd.args"), include_str!("../../cli/templates/chronik.toml")]
+        {
             assert_eq!(fill(&anew, text).unwrap(), fill(&server(2, "b"), text).unwrap());
         }
     }
 
     #[test]
     fn chronik_gets_its_file() {
-        let text = include_str!("templates/chronik.toml");
+        let text = include_str!("../../cli/templates/chronik.toml");
         let file = filler("bootstrap", 2, &[("data_dir", "/data")]).fill("chronik", text).unwrap();
         let file: toml::Table = file.parse().unwrap();
         let peer = |number: u16| {
@@ -359,7 +361,7 @@ mod tests {
 
     #[test]
     fn nats_gets_routes_to_all_and_the_user_of_its_agent() {
-        let text = include_str!("templates/nats.conf");
+        let text = include_str!("../../cli/templates/nats.conf");
         let server = |number: u16| {
             let addr = |port: u16| format!("10.0.0.{number}:{port}");
             json!({"id": number, "name": "box", "endpoints": {"nats": addr(4222), "nats-route": addr(6222)},
@@ -390,12 +392,12 @@ mod tests {
 
     #[test]
     fn a_server_that_joins_chronik_needs_a_number() {
-        let text = include_str!("templates/chronik.toml");
+        let text = include_str!("../../cli/templates/chronik.toml");
         let error = filler("join", 4, &[]).fill("chronik", text).unwrap_err().to_string();
         assert!(error.contains("which admit it and give it one, or say --set node_id=N"), "{error}");
         let file = filler("join", 4, &[("node_id", "4")]).fill("chronik", text).unwrap();
         assert!(file.contains("node_id = 4\n") && file.contains("[[peers]]\nid = 4\n"), "{file}");
-        let remark = include_str!("templates/chronik.join");
+        let remark = include_str!("../../cli/templates/chronik.join");
         let remark = filler("join", 4, &[("node_id", "4")]).fill("chronik", remark).unwrap();
         assert!(remark.contains("10.0.0.1:10001, 10.0.0.2:10002, 10.0.0.3:10003"), "{remark}");
         assert!(remark.contains(r#"-d '{"node_id":4,"kafka_addr":"10.0.0.4:9092","#), "{remark}");
@@ -407,7 +409,9 @@ mod tests {
         let bootstrap = json!({"decision": "join", "cluster_id": "c1", "established": true,
             "me": {"founder": false, "voter": false, "ordinal": null}, "founders": [], "voters": []});
         let filler = Filler::new(bootstrap, server(4, "box"), &[("node_id".to_owned(), "4".to_owned())]);
-        for template in [include_str!("templates/etcd.args"), include_str!("templates/chronik.toml")] {
+        for template in
+            [include_str!("../../cli/templates/etcd.args"), include_str!("../../cli/templates/chronik.toml")]
+        {
             let error = filler.fill("a template", template).unwrap_err().to_string();
             assert!(error.contains("is known that it could ask: report them with"), "{error}");
         }

@@ -17,7 +17,7 @@ use crate::{
     choice::Choice as _,
     durable,
     node::{Endpoints, Epoch, NodeId},
-    servers::{DataPlace, Driver},
+    servers::driver::{DataPlace, Driver},
 };
 
 /// The file that stores the server's id. It is in the data directory, so a server that loses its data gets a new
@@ -42,22 +42,22 @@ const NO_DATA: [&str; 5] = [
 
 /// The server state found in a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Found {
+pub(crate) struct Found {
     /// The server's id, read from the directory or newly generated if there was none.
-    pub(super) server_id: String,
+    pub(crate) server_id: String,
     /// True if the directory contains server data.
-    pub(super) has_state: bool,
+    pub(crate) has_state: bool,
     /// The server's own identifier for the cluster that the data belongs to, if a driver can read it.
-    pub(super) group: Option<String>,
+    pub(crate) group: Option<String>,
     /// The start counter, or the position of the last log entry if a driver reads the data; `None` if there is none.
-    pub(super) starts: Option<u64>,
+    pub(crate) starts: Option<u64>,
     /// True if the server has written nothing since its last start.
-    pub(super) unwritten: bool,
+    pub(crate) unwritten: bool,
 }
 
 /// A server's data directory, and the method used to inspect it.
 #[derive(Debug)]
-pub(super) enum DataDir {
+pub(crate) enum DataDir {
     /// A directory in which `exec` keeps its own files for the server's id and start counter.
     Plain {
         /// The path of the data directory.
@@ -86,7 +86,7 @@ pub(super) enum DataDir {
 impl DataDir {
     /// Creates a data directory that `driver` inspects. `agent` is the local node id, which becomes part of the
     /// placeholder server id.
-    pub(super) fn driven(driver: Box<dyn Driver>, place: DataPlace, agent: NodeId) -> Self {
+    pub(crate) fn driven(driver: Box<dyn Driver>, place: DataPlace, agent: NodeId) -> Self {
         let written = last_written(&driver.first_filled(&place)).unwrap_or_else(|_| new_id());
         let blank = format!("{}:blank/{agent}-{written}", driver.kind().word());
         Self::Driven { driver, place, blank }
@@ -94,7 +94,7 @@ impl DataDir {
 
     /// Creates a data directory for a server whose data no driver can read. `ours` lists the files that `exec`
     /// generates, and `name` is the agent's name.
-    pub(super) fn plain(
+    pub(crate) fn plain(
         driver: Option<Box<dyn Driver>>,
         dir: &Path,
         ours: &[PathBuf],
@@ -112,7 +112,7 @@ impl DataDir {
     }
 
     /// Inspects the directory and returns the server's id and data state.
-    pub(super) fn look(&self) -> Result<Found, ExecError> {
+    pub(crate) fn look(&self) -> Result<Found, ExecError> {
         match self {
             Self::Plain { dir, ours, name, unwritten, .. } => {
                 let found = look(dir, ours, name).map_err(|error| cannot_use(dir, error))?;
@@ -135,13 +135,13 @@ impl DataDir {
     }
 
     /// Returns true if this kind of server rejoins the cluster just by starting, even after it was removed.
-    pub(super) fn takes_place_itself(&self) -> bool {
+    pub(crate) fn takes_place_itself(&self) -> bool {
         matches!(self, Self::Plain { driver: Some(driver), .. } if driver.kind().facts().takes_place_itself)
     }
 
     /// Returns what a server without data must still wait for before it may start alongside the servers at `others`, if
     /// anything.
-    pub(super) async fn lacks(&self, others: &[Endpoints]) -> Option<String> {
+    pub(crate) async fn lacks(&self, others: &[Endpoints]) -> Option<String> {
         match self {
             Self::Plain { driver: Some(driver), .. } => driver.lacks(others, unix_ms()).await,
             Self::Plain { driver: None, .. } | Self::Driven { .. } => None,
@@ -150,7 +150,7 @@ impl DataDir {
 
     /// Returns the configuration files that need updated peer addresses, each with its new content. `voters` maps each
     /// voter's ordinal to its current endpoints.
-    pub(super) fn readdressed(
+    pub(crate) fn readdressed(
         &self,
         configuration: &[PathBuf],
         voters: &BTreeMap<u16, Endpoints>,
@@ -163,7 +163,7 @@ impl DataDir {
 
     /// Inspects the directory again immediately before the server starts. Also increments the start counter, unless a
     /// driver reads the data, in which case there is no counter file.
-    pub(super) fn begin(&self) -> Result<Found, ExecError> {
+    pub(crate) fn begin(&self) -> Result<Found, ExecError> {
         let Self::Plain { dir, .. } = self else {
             // A server without data has a placeholder id from `exec`, so this is the first start under that id.
             let found = self.look()?;
@@ -182,7 +182,7 @@ fn cannot_use(dir: &Path, error: io::Error) -> ExecError {
 
 /// Returns the directory given for the setting `what`, such as `data_dir`. Looks in the `--set` values, then for
 /// arguments such as `--data-dir DIR` or `data_dir=DIR`. Ignores a value that is still an unrendered template.
-pub(super) fn named(command: &[OsString], set: &[(String, String)], what: &str) -> Option<PathBuf> {
+pub(crate) fn named(command: &[OsString], set: &[(String, String)], what: &str) -> Option<PathBuf> {
     let is_name = |name: &str| name.trim_start_matches('-').replace('-', "_") == what;
     let set = set.iter().find(|(key, _)| is_name(key)).map(|(_, value)| value.clone());
     let words: Vec<&str> = command.iter().filter_map(|word| word.to_str()).collect();
@@ -195,7 +195,7 @@ pub(super) fn named(command: &[OsString], set: &[(String, String)], what: &str) 
 
 /// Creates `dir` and any missing parents with the owner of the nearest existing ancestor, so that a server that drops
 /// root privileges can write to it. An existing directory is left unchanged.
-pub(super) fn make(dir: &Path) -> io::Result<()> {
+pub(crate) fn make(dir: &Path) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
@@ -212,7 +212,7 @@ pub(super) fn make(dir: &Path) -> io::Result<()> {
 }
 
 /// Returns the parent directory of `path`, or `.` if it has none.
-pub(super) fn above(path: &Path) -> &Path {
+pub(crate) fn above(path: &Path) -> &Path {
     path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
@@ -242,7 +242,7 @@ fn look(dir: &Path, ours: &[PathBuf], name: &str) -> io::Result<Found> {
 }
 
 /// Returns true if `dir` contains anything that `exec` did not write. `ours` lists the output files of `exec`.
-pub(super) fn has_data(dir: &Path, ours: &[PathBuf]) -> io::Result<bool> {
+pub(crate) fn has_data(dir: &Path, ours: &[PathBuf]) -> io::Result<bool> {
     let place = |path: &PathBuf| Some(fs::canonicalize(above(path)).ok()?.join(path.file_name()?));
     let ours: Vec<PathBuf> = ours.iter().filter_map(place).collect();
     holds_data(&fs::canonicalize(dir)?, &ours)
@@ -301,7 +301,7 @@ fn is_unwritten(dir: &Path) -> io::Result<bool> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a command at the edge, which nobody repeats with a seed")]
-pub(super) fn unix_ms() -> u64 {
+pub(crate) fn unix_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

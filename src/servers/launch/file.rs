@@ -9,29 +9,32 @@ use std::{
 
 use chronik_providers::text;
 
-use super::setting::{refuse, resolve};
-use crate::cli::{data_dir, error::ExecError};
+use super::{
+    data_dir,
+    error::ExecError,
+    setting::{refuse, resolve},
+};
 
 /// Size limit of a template or a server's configuration file. Large NATS files with preloaded accounts take a few MiB.
-pub(super) const LIMIT: usize = 8 << 20;
+pub(crate) const LIMIT: usize = 8 << 20;
 
 /// A rendered configuration file that is waiting to be written.
 #[derive(Debug)]
-pub(in crate::cli) struct Rendered {
-    pub(in crate::cli) path: PathBuf,
-    pub(in crate::cli) text: String,
+pub(crate) struct Rendered {
+    pub(crate) path: PathBuf,
+    pub(crate) text: String,
     /// True if the file may contain secrets, so its permissions must be restricted.
-    pub(in crate::cli) is_private: bool,
+    pub(crate) is_private: bool,
 }
 
 impl Rendered {
-    pub(super) fn private(path: PathBuf, text: String) -> Self {
+    pub(crate) fn private(path: PathBuf, text: String) -> Self {
         Self { path, text, is_private: true }
     }
 
     /// Writes the file in place, because the path may be a mount point or a symlink. Syncs it to disk, because it may
     /// never be written again once the server has data.
-    pub(in crate::cli) fn write(&self) -> Result<(), ExecError> {
+    pub(crate) fn write(&self) -> Result<(), ExecError> {
         let write = || {
             let dir = data_dir::above(&self.path);
             data_dir::make(dir)?;
@@ -62,7 +65,7 @@ impl Rendered {
 }
 
 /// Reads a configuration file as it will be once `pending` is written. Invalid UTF-8 is tolerated in comment lines only.
-pub(super) fn read(path: &Path, pending: &[Rendered]) -> Result<String, ExecError> {
+pub(crate) fn read(path: &Path, pending: &[Rendered]) -> Result<String, ExecError> {
     if let Some(file) = pending.iter().find(|file| resolve(&file.path) == resolve(path)) {
         return Ok(file.text.clone());
     }
@@ -76,15 +79,15 @@ pub(super) fn read(path: &Path, pending: &[Rendered]) -> Result<String, ExecErro
 }
 
 /// Reads an `--output` file from an earlier start. The server owns it by now, so an unreadable or oversized one counts as empty.
-pub(in crate::cli) fn read_previous(path: &Path) -> String {
+pub(crate) fn read_previous(path: &Path) -> String {
     String::from_utf8_lossy(&text::read_bytes(path, LIMIT).unwrap_or_default()).into_owned()
 }
 
 /// Returns the files that match a glob pattern, in alphabetical order.
-pub(super) fn matching(pattern: &str) -> Vec<PathBuf> {
+pub(crate) fn matching(pattern: &str) -> Vec<PathBuf> {
     glob::glob(pattern).into_iter().flatten().flatten().filter(|path| path.is_file()).collect()
 }
 
-pub(super) fn at(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ExecError {
+pub(crate) fn at(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ExecError {
     move |error| ExecError::File { what, path: path.to_owned(), error }
 }
