@@ -1,9 +1,12 @@
 //! Provides a [`Driver`] for each kind of server. A driver knows which endpoints its server advertises, what its data
 //! directory contains, and how to query it while it runs.
+//!
+//! Each kind has its own folder, with a descriptor that `registry.rs` lists. All other modules are shared.
 
 mod belonging;
 mod chronik;
 mod client;
+pub(crate) mod descriptor;
 mod driver;
 mod etcd;
 mod fault;
@@ -17,6 +20,7 @@ mod preflight;
 mod program;
 mod rabbitmq;
 mod redis;
+mod registry;
 mod secret;
 mod seen;
 mod zookeeper;

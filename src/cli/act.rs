@@ -143,8 +143,8 @@ fn server_problem(response: api::voters::VotersResponse, what: Healthy) -> Optio
             cause
         });
     }
-    // A server managed through hooks is not required to report a leader.
-    if voters.leader.is_none() && !matches!(voters.server.parse(), Ok(ServerFlag::Hooks(_))) {
+    let is_leader_optional = |server: ServerFlag| server.kind().properties().is_status_optional;
+    if voters.leader.is_none() && !voters.server.parse().is_ok_and(is_leader_optional) {
         return Some("the server has no leader: check that it can reach a majority of the voters".to_owned());
     }
     response

@@ -1,19 +1,12 @@
 //! Builds a server's arguments, environment and configuration files from the bootstrap decision, for `exec`.
 
 mod catalog;
-mod chronik;
-mod etcd;
-mod nats;
-mod nats_file;
-mod rabbitmq;
-mod redis;
 #[cfg(test)]
 mod tests;
-mod yaml;
-mod zookeeper;
 
 use std::{
     ffi::{OsStr, OsString},
+    io,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -25,6 +18,7 @@ use super::{error::CliError, output::Output};
 use crate::servers::{
     DataWords, Kind,
     launch::{
+        built_in::Directories,
         command::Launch,
         data_dir,
         error::ExecError,
@@ -37,13 +31,7 @@ use crate::servers::{
 /// The flags of `exec` that control the server's generated configuration.
 #[derive(Debug, Args)]
 pub(super) struct Configuration {
-    /// Built-in template or template file to render; repeatable [default: the template for the agent's --server]
-    ///
-    /// `etcd` appends flags such as --name and --initial-cluster to the command. `nats`, `rabbitmq`, `redis`,
-    /// `sentinel`, `chronik` and `zookeeper` write the server's configuration file to --output and, where possible,
-    /// pass it to the command. Any other value is the path of your own template, which is rendered to --output. Give
-    /// one --output for each template that writes a file, in the same order.
-    #[arg(long = "template", value_name = "etcd|nats|rabbitmq|redis|sentinel|chronik|zookeeper|FILE")]
+    #[arg(long = "template", value_name = catalog::value_name(), help = catalog::HELP, long_help = catalog::long_help())]
     templates: Vec<Template>,
     /// File to write the rendered template to
     ///
@@ -91,8 +79,12 @@ impl Configuration {
                 "--template generates a file: give its path with --output, once for each template",
             )),
             std::cmp::Ordering::Less => Err(ExecError::Usage(
-                "--output needs --template nats, rabbitmq, redis, sentinel, chronik, zookeeper or a template file, \
-                 one for each output",
+                // The public variant holds a static string, and the process exits after printing it.
+                format!(
+                    "--output needs --template {} or a template file, one for each output",
+                    catalog::file_template_names()
+                )
+                .leak(),
             )),
         }
     }
@@ -112,22 +104,34 @@ impl Configuration {
         self.templates.iter().any(|template| !matches!(template, Template::File(_)))
     }
 
-    /// Returns the output path of the Chronik template, if that template is used without `--set data_dir`.
-    pub(super) fn chronik_output_without_data_dir(&self) -> Option<&Path> {
+    /// Returns the data directory to use, given the one `named` on the command line. It differs only if a template has
+    /// its own default and there is no `--set data_dir`.
+    pub(super) fn choose_data_dir(
+        &self,
+        named: Option<PathBuf>,
+        output: &mut Output<'_>,
+    ) -> io::Result<Option<PathBuf>> {
         let mut files = self.templates.iter().filter(|template| template.makes_file()).zip(&self.outputs);
-        let (_, output) = files.find(|(template, _)| **template == Template::Chronik)?;
-        self.set.iter().all(|(key, _)| key != "data_dir").then_some(output)
+        let chooser = files.find_map(|(template, file)| Some((template.rules().choose_data_dir?, file)));
+        let is_set = self.set.iter().any(|(key, _)| key == "data_dir");
+        let Some((choose, file)) = chooser.filter(|_| !is_set) else { return Ok(named) };
+        let (dir, note) = choose(named, file, &self.outputs);
+        if let Some(note) = note {
+            writeln!(output.err, "{note}")?;
+        }
+        Ok(Some(dir))
     }
 
-    /// Returns every file that `exec` may write into the data directory `dir`: the outputs and the merged etcd
-    /// configuration.
+    /// Returns every file that `exec` may write into the data directory `dir`: the outputs and the merged
+    /// configuration files.
     pub(super) fn written(&self, dir: &Path) -> Vec<PathBuf> {
-        self.outputs.iter().cloned().chain([dir.join(etcd::MERGED)]).collect()
+        let merged = Kind::all_templates().flat_map(|template| template.merged_files);
+        self.outputs.iter().cloned().chain(merged.map(|name| dir.join(name))).collect()
     }
 
     /// Returns the data directory specified by the server's command line or configuration.
     pub(super) fn data_dir(&self, words: &[OsString]) -> Result<Option<PathBuf>, ExecError> {
-        let effective = self.etcd(words)?.and_then(|etcd| etcd.path("data-dir"));
+        let effective = self.directories(words)?.and_then(|(_, directories)| directories.data?.into_path());
         let set = data_dir::named(&[], &self.set, "data_dir");
         Ok(set.or(effective).or_else(|| data_dir::named(words, &[], "data_dir")))
     }
@@ -136,32 +140,34 @@ impl Configuration {
     pub(super) fn log_dir(&self, words: &[OsString], names: DataWords) -> Result<Option<PathBuf>, ExecError> {
         let variable =
             || std::env::var_os(names.log_dir_variable).filter(|dir| !dir.is_empty()).map(PathBuf::from);
-        Ok(match self.etcd(words)? {
-            Some(etcd) => data_dir::named(&[], &self.set, names.log_dir).or_else(|| etcd.path("wal-dir")),
+        Ok(match self.directories(words)? {
+            Some((_, directories)) => {
+                data_dir::named(&[], &self.set, names.log_dir).or_else(|| directories.log?.into_path())
+            }
             None => data_dir::named(words, &self.set, names.log_dir).or_else(variable),
         })
     }
 
-    /// Records `dir` as the data directory reported to the agent, and checks that etcd, if used, is configured to use
-    /// it. `is_exact` is true if a driver reads the data at fixed paths in `dir`.
+    /// Records `dir` as the data directory reported to the agent, and checks that the server's configuration names no
+    /// other. `is_exact` is true if a driver reads the data at fixed paths in `dir`.
     pub(super) fn attest(&mut self, words: &[OsString], dir: &Path, is_exact: bool) -> Result<(), ExecError> {
-        let used = self.etcd(words)?.and_then(|etcd| etcd.get("data-dir"));
-        let used = used.filter(|_| !self.unfilled(words).is_in_container());
+        let visible = self.directories(words)?.filter(|(launch, _)| !launch.is_in_container());
+        let used = visible.and_then(|(_, directories)| directories.data);
         let attested = self.attested.insert(Attested { dir: dir.to_owned(), is_exact });
         used.map_or(Ok(()), |used| attested.check(&used))
     }
 
     /// Selects the templates of `kind` unless the user has named others, and gives them the data directory and the driver's values.
     pub(super) fn complete(&mut self, kind: Option<Kind>, dir: &Path, values: Vec<(&'static str, String)>) {
-        let own = kind.map(Template::of).unwrap_or_default();
+        let own = kind.map(|kind| kind.properties().templates).unwrap_or_default();
         for (key, value) in values.into_iter().chain([("data_dir", dir.display().to_string())]) {
             if self.set.iter().all(|(known, _)| known != key) {
                 self.set.push((key.to_owned(), value));
             }
         }
         if self.templates.is_empty() {
-            self.outputs.extend(own.iter().filter_map(|template| template.place(dir)));
-            self.templates = own;
+            self.outputs.extend(own.iter().filter_map(|template| Some(dir.join(template.output?))));
+            self.templates = own.iter().map(Template::BuiltIn).collect();
         }
     }
 
@@ -188,13 +194,9 @@ impl Configuration {
         // The user's templates first: the server's configuration may be one of their outputs.
         paired.sort_by_key(|(template, _)| !matches!(template, Template::File(_)));
         for (template, path) in paired {
-            plan.launch.programs = template.programs();
+            plan.launch.programs = template.rules().programs;
             let mut filler = filler.clone();
-            if *template == Template::Etcd
-                && let Some(scheme) = etcd::Settings::load(&plan.launch, &plan.files)?.peer_scheme(&filler)
-            {
-                filler.set_default("scheme", &scheme);
-            }
+            (template.rules().set_defaults)(&plan.launch, &plan.files, &mut filler)?;
             self.add(&mut plan, template, path.map_or(Path::new(""), PathBuf::as_path), &filler, has_data)?;
         }
         Ok(plan)
@@ -210,11 +212,13 @@ impl Configuration {
         has_data: bool,
     ) -> Result<(), ExecError> {
         let Plan { launch, files, notes } = plan;
+        let rules = template.rules();
         let (name, text) = template.read()?;
         let filled = filler.fill(&name, &text);
         // A server with data may have written a newer member list to its file than any agent knows, so keep the file.
         // Quorum recovery discards that list.
-        let is_stale = self.rewrite || template.is_fresh() || filler.recovers() && template.tells_recovery();
+        let is_stale =
+            self.rewrite || rules.is_always_rewritten || filler.recovers() && rules.is_rewritten_on_recovery;
         let is_kept = has_data && !is_stale && path.exists();
         let text = if is_kept {
             let kept = file::read_previous(path);
@@ -226,7 +230,7 @@ impl Configuration {
         } else {
             filled?
         };
-        for (name, value) in template.variables() {
+        for (name, value) in rules.variables {
             if !launch.env.contains_key(OsStr::new(name)) {
                 let value = filler.fill(&format!("variable {name}"), value)?;
                 if !value.is_empty() {
@@ -237,41 +241,43 @@ impl Configuration {
         let attested = self.attested.as_ref();
         let mut start =
             Start { launch, filler, attested, has_data, path, text: text.clone(), is_kept, files, notes };
-        template.configure(&mut start)?;
+        (rules.configure)(&mut start)?;
         if template.makes_file() && !is_kept {
             // A merged file may hold the user's secrets.
-            let is_private = template.holds_secret() || start.text != text;
+            let is_private = rules.holds_secret || start.text != text;
             start.files.push(file::Rendered { path: path.to_owned(), text: start.text, is_private });
         }
-        if *template == Template::ZooKeeper && !has_data {
+        for (file_name, text) in rules.initial_files.iter().filter(|_| !has_data) {
             let dir = data_dir::named(&[], &self.set, "data_dir").unwrap_or_default();
-            let text = filler.fill(&name, "{{ me.ordinal }}\n")?;
-            files.push(file::Rendered { path: dir.join("myid"), text, is_private: false });
+            let text = filler.fill(&name, text)?;
+            files.push(file::Rendered { path: dir.join(file_name), text, is_private: false });
         }
-        if let Some(words) = template.admission().filter(|_| filler.is_to_be_admitted()) {
+        if let Some(words) = rules.join_instructions.filter(|_| filler.is_to_be_admitted()) {
             notes.push(filler.fill(&name, words)?);
         }
         Ok(())
     }
 
-    /// Returns etcd's settings as far as they are known before the decision, or `None` if the server is not etcd.
-    fn etcd(&self, words: &[OsString]) -> Result<Option<etcd::Settings>, ExecError> {
-        let launch = self.unfilled(words);
-        let is_etcd =
-            self.templates.contains(&Template::Etcd) || self.templates.is_empty() && launch.names_server();
-        // An output may be the configuration file, and is not rendered yet.
-        let outputs: Vec<_> =
-            self.outputs.iter().map(|path| file::Rendered::private(path.clone(), String::new())).collect();
-        is_etcd.then(|| etcd::Settings::load(&launch, &outputs)).transpose()
+    /// Returns the unrendered command and the directories in the server's own configuration, or `None` if no template
+    /// can read them. Without any `--template`, the server is recognised by the name of its executable.
+    fn directories(&self, words: &[OsString]) -> Result<Option<(Launch, Directories)>, ExecError> {
+        for template in Kind::all_templates() {
+            let Some(read) = template.read_directories else { continue };
+            let launch = self.unfilled(words, template.programs);
+            let is_selected = self.templates.iter().any(|selected| selected.rules().name == template.name);
+            if is_selected || self.templates.is_empty() && launch.names_server() {
+                // An output may be the configuration file, and is not rendered yet.
+                let pending = |path: &PathBuf| file::Rendered::private(path.clone(), String::new());
+                let directories = read(&launch, &self.outputs.iter().map(pending).collect::<Vec<_>>())?;
+                return Ok(Some((launch, directories)));
+            }
+        }
+        Ok(None)
     }
 
-    fn unfilled(&self, words: &[OsString]) -> Launch {
+    fn unfilled(&self, words: &[OsString], programs: &'static [&'static str]) -> Launch {
         let given = self.env.iter().map(|(name, value)| (name.into(), value.into()));
-        Launch {
-            words: words.to_vec(),
-            env: std::env::vars_os().chain(given).collect(),
-            programs: etcd::PROGRAMS,
-        }
+        Launch { words: words.to_vec(), env: std::env::vars_os().chain(given).collect(), programs }
     }
 
     /// Builds the command, rendering `{{ }}` templates in its arguments and environment variables.

@@ -176,7 +176,8 @@ fn server(view: &View) -> String {
     match &view.myself.driver {
         Some(driver) if driver.answers => {
             let leads = driver.leader.as_ref().is_some_and(|leader| leader.id == Some(view.myself.id));
-            if leads { "etcd leads" } else { "etcd runs" }.to_owned()
+            let kind = driver.server.split('=').next().unwrap_or_default();
+            format!("{kind} {}", if leads { "leads" } else { "runs" })
         }
         _ => match view.bootstrap.decision {
             DecisionName::Wait => "is to wait".to_owned(),

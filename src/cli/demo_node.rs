@@ -6,20 +6,46 @@ use std::{
     os::unix::process::ExitStatusExt,
     path::{Path, PathBuf},
     process::Stdio,
+    sync::LazyLock,
 };
 
-use clap::ValueEnum;
+use clap::{ValueEnum, builder::PossibleValue};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 use super::error::DemoError;
-use crate::config::DEFAULT_GOSSIP_PORT;
+use crate::{
+    choice::Choice as _,
+    config::DEFAULT_GOSSIP_PORT,
+    servers::{
+        Kind,
+        descriptor::{Demo, DemoAddresses},
+    },
+};
 
 /// A kind of server that the demo can run with each agent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum Server {
-    /// Run `etcd`, which must be installed
-    Etcd,
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Server {
+    name: &'static str,
+    demo: &'static Demo,
+}
+
+impl ValueEnum for Server {
+    fn value_variants<'a>() -> &'a [Self] {
+        static ALL: LazyLock<Vec<Server>> = LazyLock::new(|| {
+            let server =
+                |kind: &Kind| Some(Server { name: kind.word(), demo: kind.properties().demo.as_ref()? });
+            Kind::ALL.iter().filter_map(server).collect()
+        });
+        &ALL
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        Some(
+            PossibleValue::new(self.name)
+                .help(format!("Run `{}`, which must be installed", self.demo.program)),
+        )
+    }
 }
 
 /// The loopback addresses used by one demo host.
@@ -27,10 +53,7 @@ pub(super) enum Server {
 struct Places {
     gossip: SocketAddr,
     http: SocketAddr,
-    /// The server's client address.
-    client: SocketAddr,
-    /// The server's peer address.
-    peer: SocketAddr,
+    server: DemoAddresses,
 }
 
 impl Places {
@@ -38,7 +61,11 @@ impl Places {
     /// uses ephemeral ports.
     fn find(count: u16) -> io::Result<Vec<Self>> {
         let local = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
-        let of = |[gossip, http, client, peer]: [SocketAddr; 4]| Self { gossip, http, client, peer };
+        let of = |[gossip, http, client, peer]: [SocketAddr; 4]| Self {
+            gossip,
+            http,
+            server: DemoAddresses { client, peer },
+        };
         let usual: Vec<_> = (0..count)
             .map(|host| [0, 1, 2, 3].map(|port| local(DEFAULT_GOSSIP_PORT + 10 * host + port)))
             .collect();
@@ -106,8 +133,10 @@ impl Node {
     /// Starts `count` hosts, each with its state and logs in a subdirectory of `dir`.
     pub(super) fn start_all(count: u16, server: Option<Server>, dir: &Path) -> Result<Vec<Self>, DemoError> {
         let folders = std::env::var_os("PATH").unwrap_or_default();
-        if server.is_some() && !std::env::split_paths(&folders).any(|folder| folder.join("etcd").exists()) {
-            return Err(DemoError::NoServer("etcd"));
+        if let Some(program) = server.map(|server| server.demo.program)
+            && !std::env::split_paths(&folders).any(|folder| folder.join(program).exists())
+        {
+            return Err(DemoError::NoServer(program));
         }
         let places = Places::find(count).map_err(DemoError::Ports)?;
         let seeds: Vec<_> = places.iter().map(|at| at.gossip.to_string()).collect();
@@ -124,10 +153,8 @@ impl Node {
             if count > 1 {
                 flags.push(format!("--join={}", seeds.join(",")));
             }
-            if server.is_some() {
-                flags.push(format!("--server=etcd=http://{}", at.client));
-                flags.push(format!("--endpoint=peer={}", at.peer));
-                flags.push(format!("--endpoint=client={}", at.client));
+            if let Some(server) = server {
+                flags.extend((server.demo.agent_flags)(at.server));
             }
             Self::start(name, *at, flags, dir, server)
         };
@@ -156,15 +183,10 @@ impl Node {
     }
 
     fn beside(server: Server, at: &Places, dir: &Path) -> Result<Process, DemoError> {
-        let Server::Etcd = server;
         let mut command = Command::new(std::env::current_exe().map_err(DemoError::Start)?);
-        let (client, peer) = (format!("http://{}", at.client), format!("http://{}", at.peer));
-        command
-            .args(["exec", "--http", &at.http.to_string(), "--", "etcd", "--data-dir"])
-            .arg(dir.join("etcd"));
-        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(["--listen-peer-urls", &peer]);
-        Process::start(command, &dir.join("etcd.log")).map_err(DemoError::Start)
+        command.args(["exec", "--http", &at.http.to_string(), "--", server.demo.program]);
+        command.args((server.demo.arguments)(at.server, &dir.join(server.name)));
+        Process::start(command, &dir.join(format!("{}.log", server.name))).map_err(DemoError::Start)
     }
 
     /// Kills a running host to simulate a power failure, or restarts a stopped host with its existing data.

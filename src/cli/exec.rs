@@ -1,8 +1,6 @@
 //! Implements `exec`, which waits for the bootstrap decision, renders the server's command from it, and replaces the
 //! process with that command.
 
-mod chronik_data;
-
 use std::{
     collections::BTreeMap,
     ffi::OsString,
@@ -91,7 +89,7 @@ pub(super) async fn run(mut args: ExecArgs, output: &mut Output<'_>) -> Result<O
         Some(dir) => Some(dir.clone()),
         None => args.configuration.data_dir(&args.command)?,
     };
-    let dir = if decides { chronik_data::choose(named, &args.configuration, output)? } else { named };
+    let dir = if decides { args.configuration.choose_data_dir(named, output)? } else { named };
     if decides && dir.is_none() && args.configuration.has_built_in_template() {
         return Err(NO_DATA_DIR.into());
     }

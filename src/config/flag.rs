@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use chronik_providers::text::abridged;
 
 use super::{draft::Draft, error::ConfigError};
+use crate::{choice::Choice as _, servers::Kind};
 
 /// Length limit of a value, and of the problem with it, in an error message.
 const SHOWN_MAX: usize = 400;
@@ -16,7 +17,7 @@ pub struct Flag {
     pub name: &'static str,
     /// The number and form of the values that the flag accepts.
     pub(super) takes: Takes,
-    /// The help text, without the default.
+    /// The help text, without the default. `{server_kinds}` is replaced by the names in the server registry.
     pub(super) help: &'static str,
     /// A description of the default for the help text. If `None`, the value in `Draft::default()` is shown, if any.
     pub(super) default: Option<&'static str>,
@@ -84,9 +85,11 @@ impl Flag {
 
     /// Returns the help text, including the default.
     pub(super) fn help(&self) -> String {
+        let kinds: Vec<_> = Kind::ALL.iter().map(|kind| format!("`{}`", kind.word())).collect();
+        let help = self.help.replace("{server_kinds}", &kinds.join(", "));
         match self.default() {
-            Some(default) => format!("{} [default: {default}]", self.help),
-            None => self.help.to_owned(),
+            Some(default) => format!("{help} [default: {default}]"),
+            None => help,
         }
     }
 }

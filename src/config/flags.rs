@@ -127,9 +127,8 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "server",
         takes: Takes::One("KIND[=URL]|hooks=DIR"),
-        help: "Kind and URL of the local server: `chronik`, `etcd`, `nats`, `rabbitmq`, `redis`, `zookeeper`, or \
-               `hooks` (programs in a directory). The agent then publishes the server's endpoints and polls it for \
-               its members",
+        help: "Kind and URL of the local server. The kinds are {server_kinds}; `hooks` runs programs in a directory. \
+               The agent then publishes the server's endpoints and polls it for its members",
         default: Some("none: the server reports its own state"),
         set: |draft, given| given.some(&mut draft.server, str::parse),
         show: |draft| texts(&draft.server),

@@ -1,6 +1,9 @@
 //! Driver for Chronik 2.10 or later, using its admin API.
 
 mod agreement;
+mod config;
+mod default_data_dir;
+pub(super) mod descriptor;
 
 use std::{collections::BTreeMap, io, time::Duration};
 
@@ -18,24 +21,12 @@ use super::{
         MemberChange, SIGHT_WITHIN, ServerMember, Sight,
     },
     health::MemberHealth,
-    kind::{DefaultEndpoint, Facts, Kind},
+    kind::{DefaultEndpoint, Kind},
 };
 use crate::{admission, bootstrap::Founding, node::Endpoints};
 
-/// Chronik's default ports. It derives the API port from the node id unless one is set, so `exec` sets it.
-pub(super) const FACTS: Facts = Facts {
-    endpoints: &[
-        DefaultEndpoint { names: &["raft"], port: 5001 },
-        DefaultEndpoint { names: &["kafka"], port: 9092 },
-        DefaultEndpoint { names: &["wal"], port: 9291 },
-    ],
-    default_url: Some("http://127.0.0.1:6092"),
-    data: None,
-    is_named_by_exec: false,
-    takes_place_itself: false,
-    is_missed: true,
-    recovery: None,
-};
+/// The Raft port, by which members identify each other.
+const RAFT: DefaultEndpoint = DefaultEndpoint { names: &["raft"], port: 5001 };
 
 /// Timeout for each of the three requests of a poll.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
@@ -61,7 +52,7 @@ const ABILITY: admission::Kind =
 
 /// The local Chronik server.
 #[derive(Debug)]
-pub(super) struct Chronik {
+struct Chronik {
     client: Client,
     /// The Raft address that the agent advertises.
     raft_addr: Option<String>,
@@ -89,8 +80,8 @@ struct Changed {
 
 impl Chronik {
     /// Creates a driver for the server that `client` connects to and whose agent advertises `own`.
-    pub(super) fn new(client: Client, own: &Endpoints) -> Self {
-        let raft_addr = FACTS.endpoints[0].of(own).map(|(_, address)| address.to_owned());
+    fn new(client: Client, own: &Endpoints) -> Self {
+        let raft_addr = RAFT.of(own).map(|(_, address)| address.to_owned());
         Self { client, raft_addr, agreement: watch::Sender::default() }
     }
 
@@ -225,7 +216,8 @@ impl Chronik {
         let view: View = self.get(HEALTH).await?;
         match change {
             MemberChange::Admit { endpoints, number: Some(number), .. } => {
-                let address = |at: usize| FACTS.endpoints[at].of(endpoints).map(|(_, address)| address);
+                let address =
+                    |at: usize| Kind::Chronik.facts().endpoints[at].of(endpoints).map(|(_, address)| address);
                 let (Some(raft), Some(kafka), Some(wal)) = (address(0), address(1), address(2)) else {
                     let problem = "the joining agent does not advertise raft, kafka and wal; run it with --server chronik";
                     return Err(self.client.fault(ADD, Fault::Refused(problem.to_owned())));

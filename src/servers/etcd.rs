@@ -1,5 +1,7 @@
 //! The driver for etcd 3.4 and later.
 
+mod config;
+pub(super) mod descriptor;
 mod grpc;
 mod identity;
 mod local;
@@ -8,6 +10,7 @@ mod metrics;
 mod peers;
 mod session;
 mod wal;
+mod yaml;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -31,7 +34,7 @@ use super::{
         Identity, MemberChange, ServerMember, Sight,
     },
     health::MemberHealth,
-    kind::{DataWords, DefaultEndpoint, Facts, Kind, Recovery},
+    kind::{DefaultEndpoint, Kind},
 };
 use crate::{
     admission,
@@ -39,16 +42,6 @@ use crate::{
     node::Endpoints,
 };
 
-/// etcd's default ports and data layout.
-pub(super) const FACTS: Facts = Facts {
-    endpoints: &[PEER, DefaultEndpoint { names: &["client", "etcd-client"], port: 2379 }],
-    default_url: Some("http://127.0.0.1:2379"),
-    data: Some(DataWords { log_dir: "wal_dir", log_dir_variable: "ETCD_WAL_DIR" }),
-    is_named_by_exec: false,
-    takes_place_itself: false,
-    is_missed: false,
-    recovery: Some(Recovery::Start),
-};
 /// The peer port, under the endpoint names that templates accept.
 const PEER: DefaultEndpoint = DefaultEndpoint { names: &["peer", "etcd-peer"], port: 2380 };
 
@@ -59,13 +52,13 @@ const ABILITY: admission::Kind =
 
 /// The driver of one etcd member.
 #[derive(Debug)]
-pub(super) struct Etcd {
+struct Etcd {
     local: Local,
 }
 
 impl Etcd {
     /// Creates a driver for the member at `client`, whose agent advertises `own`.
-    pub(super) fn new(client: Client, own: &Endpoints) -> Self {
+    fn new(client: Client, own: &Endpoints) -> Self {
         let address = PEER.of(own).map(|(_, address)| address.to_owned());
         Self { local: Local { peers: Peers::new(client.clone()), session: Session::new(client), address } }
     }

@@ -1,112 +1,117 @@
-//! Parses the value of `--server`, which gives the kind and address of the local server, and creates the matching
-//! driver.
+//! Parses the value of `--server`, which gives the kind and address of the local server, and connects each kind to its
+//! descriptor.
 
 use std::{fmt, path::PathBuf, str::FromStr};
 
-use chronik_providers::{expand_path, nearest};
+use chronik_providers::nearest;
 
 use super::{
-    chronik::{self, Chronik},
-    client::{http::Client, tls::TlsFiles, url::Url},
+    client::{tls::TlsFiles, url::Url},
+    descriptor::Properties,
     driver::Driver,
-    etcd::{self, Etcd},
-    hooks::{self, Hooks},
     kind::{Facts, Kind},
-    nats::{self, Nats},
-    rabbitmq::{self, RabbitMq},
-    redis::{self, Redis},
-    zookeeper::{self, ZooKeeper},
+    launch::built_in::BuiltInTemplate,
+    registry::with_kinds,
 };
-use crate::{choice::Choice as _, node::Endpoints, signing::NodeKey};
+use crate::{choice::Choice, node::Endpoints, signing::NodeKey};
 
-/// The value of `--server`: `KIND`, `KIND=URL` or `hooks=DIR`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ServerFlag {
-    /// Chronik, with the URL of its admin API.
-    Chronik(Url),
-    /// etcd, with its client URL.
-    Etcd(Url),
-    /// NATS, with its client URL.
-    Nats(Url),
-    /// RabbitMQ, with the address of its inter-node port.
-    RabbitMq(Url),
-    /// Redis, with its client URL.
-    Redis(Url),
-    /// ZooKeeper, with the address of its client port.
-    ZooKeeper(Url),
-    /// Any other server, queried through the hook programs in this directory.
-    Hooks(PathBuf),
+/// Defines `ServerFlag` and every method that dispatches on the kind of server.
+macro_rules! define_dispatch {
+    ($($variant:ident($address:ty) in $module:ident,)*) => {
+        $(use super::$module::descriptor as $module;)*
+
+        /// The value of `--server`: `KIND`, `KIND=URL` or `hooks=DIR`.
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        pub enum ServerFlag {
+            $(
+                #[doc = concat!("`--server ", stringify!($module), "`, with the address that the agent queries.")]
+                $variant($address),
+            )*
+        }
+
+        const KINDS: &[Kind] = &[$(Kind::$variant),*];
+
+        impl Kind {
+            /// Returns the part of this kind's descriptor that does not depend on the server's address.
+            pub(crate) fn properties(self) -> &'static Properties {
+                match self {
+                    $(Self::$variant => &$module::DESCRIPTOR.properties,)*
+                }
+            }
+        }
+
+        impl ServerFlag {
+            fn new(kind: Kind, address: &str) -> Result<Self, String> {
+                match kind {
+                    $(Kind::$variant => ($module::DESCRIPTOR.address.parse)(address).map(Self::$variant),)*
+                }
+            }
+
+            /// Creates the driver for this server.
+            ///
+            /// `own` are the endpoints that the agent advertises, `tls` holds the TLS and credential files, and `key`
+            /// is the agent's key, for servers that authenticate the agent by it. Without `tls` and `key`, the driver
+            /// can still inspect the data directory.
+            pub fn driver(&self, own: &Endpoints, tls: &TlsFiles, key: Option<&NodeKey>) -> Box<dyn Driver> {
+                match self {
+                    $(Self::$variant(address) => ($module::DESCRIPTOR.new_driver)(address, own, tls, key),)*
+                }
+            }
+
+            /// Returns true if the agent connects to the server over TLS.
+            pub fn is_secure(&self) -> bool {
+                match self {
+                    $(Self::$variant(address) => ($module::DESCRIPTOR.address.uses_tls)(address),)*
+                }
+            }
+
+            /// Returns the kind of server.
+            pub fn kind(&self) -> Kind {
+                match self {
+                    $(Self::$variant(_) => Kind::$variant,)*
+                }
+            }
+
+            /// Returns the server's address, or the hooks directory, for display.
+            pub fn place(&self) -> String {
+                match self {
+                    $(Self::$variant(address) => ($module::DESCRIPTOR.address.format)(address),)*
+                }
+            }
+
+            /// Checks that any local files named by the address are usable.
+            pub(super) fn check_address(&self) -> Result<(), String> {
+                match self {
+                    $(Self::$variant(address) => ($module::DESCRIPTOR.address.check)(address),)*
+                }
+            }
+        }
+    };
 }
+
+with_kinds!(define_dispatch);
 
 impl Kind {
     /// Returns the static properties of this kind of server.
     pub fn facts(self) -> &'static Facts {
-        match self {
-            Self::Chronik => &chronik::FACTS,
-            Self::Etcd => &etcd::FACTS,
-            Self::Nats => &nats::FACTS,
-            Self::RabbitMq => &rabbitmq::FACTS,
-            Self::Redis => &redis::FACTS,
-            Self::ZooKeeper => &zookeeper::FACTS,
-            Self::Hooks => &hooks::FACTS,
-        }
+        &self.properties().facts
+    }
+
+    /// Returns the built-in templates of all kinds.
+    pub(crate) fn all_templates() -> impl Iterator<Item = &'static BuiltInTemplate> {
+        KINDS.iter().flat_map(|kind| kind.properties().templates)
     }
 }
 
-impl ServerFlag {
-    /// Creates the driver for this server.
-    ///
-    /// `own` are the endpoints that the agent advertises, `tls` holds the TLS and credential files, and `key` is the
-    /// agent's key, for servers that authenticate the agent by it. Without `tls` and `key`, the driver can still
-    /// inspect the data directory.
-    pub fn driver(&self, own: &Endpoints, tls: &TlsFiles, key: Option<&NodeKey>) -> Box<dyn Driver> {
-        match self {
-            Self::Chronik(url) => {
-                Box::new(Chronik::new(Client::new(url.clone(), tls.clone()).with_secret("x-api-key"), own))
-            }
-            Self::Etcd(url) => Box::new(Etcd::new(Client::new(url.clone(), tls.clone()), own)),
-            Self::Nats(url) => Box::new(Nats::new(url.clone(), tls.clone(), key)),
-            Self::RabbitMq(url) => Box::new(RabbitMq::new(url.clone(), tls.clone())),
-            Self::Redis(url) => Box::new(Redis::new(url.clone(), tls.clone(), own)),
-            Self::ZooKeeper(url) => Box::new(ZooKeeper::new(url.clone(), tls.clone())),
-            Self::Hooks(dir) => Box::new(Hooks::new(dir.clone(), own)),
-        }
+impl Choice for Kind {
+    const ALL: &'static [Self] = KINDS;
+
+    fn word(self) -> &'static str {
+        self.properties().name
     }
 
-    /// Returns true if the agent connects to the server over TLS.
-    pub fn is_secure(&self) -> bool {
-        match self {
-            Self::Chronik(url)
-            | Self::Etcd(url)
-            | Self::Nats(url)
-            | Self::Redis(url)
-            | Self::RabbitMq(url)
-            | Self::ZooKeeper(url) => url.is_secure,
-            Self::Hooks(_) => false,
-        }
-    }
-
-    /// Returns the kind of server.
-    pub fn kind(&self) -> Kind {
-        match self {
-            Self::Chronik(_) => Kind::Chronik,
-            Self::Etcd(_) => Kind::Etcd,
-            Self::Nats(_) => Kind::Nats,
-            Self::RabbitMq(_) => Kind::RabbitMq,
-            Self::Redis(_) => Kind::Redis,
-            Self::ZooKeeper(_) => Kind::ZooKeeper,
-            Self::Hooks(_) => Kind::Hooks,
-        }
-    }
-
-    /// Returns the server's address, or the hooks directory, for display.
-    pub fn place(&self) -> String {
-        match self {
-            Self::Chronik(url) | Self::Etcd(url) | Self::Nats(url) | Self::Redis(url) => url.to_string(),
-            Self::RabbitMq(url) | Self::ZooKeeper(url) if url.is_secure => url.to_string(),
-            Self::RabbitMq(url) | Self::ZooKeeper(url) => url.authority(),
-            Self::Hooks(dir) => dir.display().to_string(),
-        }
+    fn meaning(self) -> &'static str {
+        self.properties().description
     }
 }
 
@@ -126,23 +131,7 @@ impl FromStr for ServerFlag {
                 ),
             }
         })?;
-        let place = place.or(kind.facts().default_url).unwrap_or_default();
-        match kind {
-            Kind::Chronik => place.parse().map(Self::Chronik),
-            Kind::Etcd => place.parse().map(Self::Etcd),
-            Kind::Nats => Url::read(place, nats::SCHEMES).map(Self::Nats),
-            Kind::RabbitMq if place.contains("://") => {
-                Url::read(place, rabbitmq::SCHEMES).map(Self::RabbitMq)
-            }
-            Kind::RabbitMq => Url::of_port(place).map(Self::RabbitMq),
-            Kind::Redis => Url::read(place, redis::SCHEMES).map(Self::Redis),
-            Kind::ZooKeeper => zookeeper::parse_address(place).map(Self::ZooKeeper),
-            Kind::Hooks if place.starts_with('/') => Ok(Self::Hooks(PathBuf::from(place))),
-            Kind::Hooks if place.starts_with(['~', '$']) => expand_path(place).map(Self::Hooks),
-            Kind::Hooks => {
-                Err("needs an absolute directory path: write hooks=/etc/chronik-agent/hooks".to_owned())
-            }
-        }
+        Self::new(kind, place.or(kind.facts().default_url).unwrap_or_default())
     }
 }
 
@@ -154,7 +143,27 @@ impl fmt::Display for ServerFlag {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+
+    #[test]
+    fn kind_names_and_template_names_are_unique() {
+        let kinds: BTreeSet<_> = KINDS.iter().map(|kind| kind.word()).collect();
+        assert_eq!(kinds.len(), KINDS.len());
+        let templates: BTreeSet<_> = Kind::all_templates().map(|template| template.name).collect();
+        assert_eq!(templates.len(), Kind::all_templates().count());
+    }
+
+    /// `exec` learns the kind and address by parsing the flag as the agent displays it.
+    #[test]
+    fn every_default_address_round_trips_and_selects_its_own_driver() {
+        for kind in KINDS.iter().filter(|kind| kind.facts().default_url.is_some()) {
+            let flag: ServerFlag = kind.word().parse().unwrap();
+            assert_eq!(flag.to_string().parse(), Ok(flag.clone()));
+            assert_eq!(flag.driver(&Endpoints::new(), &TlsFiles::default(), None).kind(), *kind);
+        }
+    }
 
     #[test]
     fn a_server_has_a_kind_and_perhaps_a_url() {

@@ -1,6 +1,8 @@
 //! Supports any other server through user-supplied hook programs. The `members` program in the hooks directory queries
 //! the server and prints the result as JSON.
 
+pub(super) mod descriptor;
+
 use std::{
     collections::BTreeMap,
     fs,
@@ -18,22 +20,10 @@ use super::{
         ASK_WITHIN, Answer, Ask, AskError, Changing, DataError, DataPlace, Driver, Fault, Identity,
         MemberChange, ServerMember,
     },
-    kind::{Facts, Kind},
+    kind::Kind,
     program,
 };
 use crate::{admission, bootstrap::Founding, node::Endpoints};
-
-/// The static properties of a server managed through hooks. There are no defaults: the agent knows only what the hooks
-/// report.
-pub(super) const FACTS: Facts = Facts {
-    endpoints: &[],
-    default_url: None,
-    data: None,
-    is_named_by_exec: false,
-    takes_place_itself: false,
-    is_missed: false,
-    recovery: None,
-};
 
 const MEMBERS: &str = "members";
 const ADMIT: &str = "admit";
@@ -48,7 +38,7 @@ const MOST: usize = 256 << 10;
 
 /// The driver that runs the hook programs for the local server.
 #[derive(Debug)]
-pub(super) struct Hooks {
+struct Hooks {
     dir: PathBuf,
     own: Endpoints,
 }
@@ -114,7 +104,7 @@ fn votes() -> bool {
 }
 
 /// Checks that `members` is executable, and also the optional programs that exist.
-pub(super) fn check(dir: &Path) -> Result<(), String> {
+fn check(dir: &Path) -> Result<(), String> {
     let optional = [ADMIT, REMOVE].map(|program| dir.join(program)).into_iter().filter(|path| path.exists());
     for path in [dir.join(MEMBERS)].into_iter().chain(optional) {
         let regular = fs::metadata(&path).and_then(|metadata| text::require_regular(&metadata));
@@ -126,7 +116,7 @@ pub(super) fn check(dir: &Path) -> Result<(), String> {
 
 impl Hooks {
     /// Creates a driver for the hooks in `dir`, for an agent that advertises `own`.
-    pub(super) fn new(dir: PathBuf, own: &Endpoints) -> Self {
+    fn new(dir: PathBuf, own: &Endpoints) -> Self {
         Self { dir, own: own.clone() }
     }
 

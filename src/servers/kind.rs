@@ -1,57 +1,22 @@
-//! Lists the supported kinds of server, and defines their static properties.
+//! Defines the enum of server kinds, and the types of their public static properties.
 
-use crate::{
-    choice::Choice,
-    node::{EndpointName, Endpoints},
-};
+use super::registry::with_kinds;
+use crate::node::{EndpointName, Endpoints};
 
-/// A supported kind of server.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    /// Chronik, 2.10 or later.
-    Chronik,
-    /// etcd, 3.4 or later.
-    Etcd,
-    /// NATS with JetStream, 2.9 or later.
-    Nats,
-    /// RabbitMQ, 3.10 or later.
-    RabbitMq,
-    /// Redis with Sentinel, 6.2 or later.
-    Redis,
-    /// ZooKeeper, 3.5 or later.
-    ZooKeeper,
-    /// Any other server, managed through user-supplied hook programs.
-    Hooks,
+macro_rules! define_kind {
+    ($($variant:ident($address:ty) in $module:ident,)*) => {
+        /// A supported kind of server.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum Kind {
+            $(
+                #[doc = concat!("The server selected by `--server ", stringify!($module), "`.")]
+                $variant,
+            )*
+        }
+    };
 }
 
-impl Choice for Kind {
-    const ALL: &'static [Self] =
-        &[Self::Chronik, Self::Etcd, Self::Nats, Self::RabbitMq, Self::Redis, Self::ZooKeeper, Self::Hooks];
-
-    fn word(self) -> &'static str {
-        match self {
-            Self::Chronik => "chronik",
-            Self::Etcd => "etcd",
-            Self::Nats => "nats",
-            Self::RabbitMq => "rabbitmq",
-            Self::Redis => "redis",
-            Self::ZooKeeper => "zookeeper",
-            Self::Hooks => "hooks",
-        }
-    }
-
-    fn meaning(self) -> &'static str {
-        match self {
-            Self::Chronik => "Chronik 2.10 or later",
-            Self::Etcd => "etcd 3.4 or later",
-            Self::Nats => "NATS with JetStream, 2.9 or later",
-            Self::RabbitMq => "RabbitMQ 3.10 or later",
-            Self::Redis => "Redis with Sentinel, 6.2 or later",
-            Self::ZooKeeper => "ZooKeeper 3.5 or later",
-            Self::Hooks => "Any other server, using hook programs in a directory",
-        }
-    }
-}
+with_kinds!(define_kind);
 
 /// An endpoint that agents advertise by default for a kind of server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,7 +2,10 @@
 //!
 //! A server joins the meta group by starting, so removal is the only membership change that the driver makes.
 
+mod config;
+mod config_parser;
 mod connection;
+pub(super) mod descriptor;
 mod handshake;
 mod list;
 mod replication;
@@ -24,35 +27,20 @@ use self::{
 use super::{
     client::{
         tls::TlsFiles,
-        url::{Schemes, Url, address},
+        url::{Url, address},
     },
     driver::{
         ASK_WITHIN, Answer, Ask, AskError, CHANGE_WITHIN, Changing, DataError, DataPlace, Driver, Fault,
         Identity, MemberChange, ServerMember,
     },
     health::{MemberHealth, Replication},
-    kind::{DefaultEndpoint, Facts, Kind},
+    kind::Kind,
 };
 use crate::{
     admission,
     bootstrap::{Founding, ServerId},
     signing::NodeKey,
 };
-
-/// NATS's static properties. Members are identified by their client port; the second port carries cluster routes.
-pub(super) const FACTS: Facts = Facts {
-    endpoints: &[
-        DefaultEndpoint { names: &["nats"], port: 4222 },
-        DefaultEndpoint { names: &["nats-route"], port: 6222 },
-    ],
-    default_url: Some("nats://127.0.0.1:4222"),
-    data: None,
-    is_named_by_exec: true,
-    takes_place_itself: true,
-    is_missed: false,
-    recovery: None,
-};
-pub(super) const SCHEMES: Schemes = Schemes { plain: "nats", secure: "tls", port: 4222 };
 
 /// The membership rules of NATS: a new server votes immediately, and can join while another member is down.
 const ABILITY: admission::Kind =
@@ -77,14 +65,14 @@ const NOT_LISTED: &str = "the leader has not added this server yet; if this pers
 
 /// The local NATS server.
 #[derive(Debug)]
-pub(super) struct Nats {
+struct Nats {
     dialer: Dialer,
     /// `None` if the driver is only used offline, as in `exec`.
     user: Option<User>,
 }
 
 impl Nats {
-    pub(super) fn new(url: Url, tls: TlsFiles, key: Option<&NodeKey>) -> Self {
+    fn new(url: Url, tls: TlsFiles, key: Option<&NodeKey>) -> Self {
         Self { dialer: Dialer::new(url, tls), user: key.map(User::of) }
     }
 

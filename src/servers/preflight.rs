@@ -4,13 +4,12 @@ use std::path::Path;
 
 #[cfg(feature = "tls")]
 use super::client::tls::connector;
-use super::{client::tls::TlsFiles, fault::Fault, flag::ServerFlag, hooks, redis::port::Login, secret};
+use super::{client::tls::TlsFiles, fault::Fault, flag::ServerFlag, secret};
 
 /// Opens and parses each configured file. Returns one message for each unusable file, beginning with its flag.
 pub(crate) fn check_files(server: Option<&ServerFlag>, files: &TlsFiles) -> Vec<String> {
-    let hooks = if let Some(ServerFlag::Hooks(dir)) = server { Some(dir) } else { None };
     let checks = [
-        ("--server", hooks.map(|dir| hooks::check(dir))),
+        ("--server", server.map(ServerFlag::check_address)),
         ("--server-secret-file", files.secret.as_deref().map(|path| check_secret(server, path))),
         #[cfg(feature = "tls")]
         ("--server-ca-file", files.ca.as_deref().map(connector::check_ca)),
@@ -30,13 +29,9 @@ pub(crate) fn check_files(server: Option<&ServerFlag>, files: &TlsFiles) -> Vec<
 }
 
 fn check_secret(server: Option<&ServerFlag>, path: &Path) -> Result<(), String> {
-    let problem = |fault| if let Fault::Secret(problem) = fault { problem } else { fault.to_string() };
-    if matches!(server, Some(ServerFlag::Redis(_))) {
-        return Login::read(path).map(drop).map_err(problem);
-    }
-    let secret = secret::read(path).map_err(problem)?;
-    if matches!(server, Some(ServerFlag::Etcd(_))) && !secret.contains(':') {
-        return Err(format!("{}: the file must contain USER:PASSWORD", path.display()));
-    }
-    Ok(())
+    let checked = match server {
+        Some(server) => (server.kind().properties().check_secret)(path),
+        None => secret::read(path).map(drop),
+    };
+    checked.map_err(|fault| if let Fault::Secret(problem) = fault { problem } else { fault.to_string() })
 }

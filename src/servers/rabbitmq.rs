@@ -1,6 +1,8 @@
 //! The RabbitMQ driver. It connects to the Erlang distribution port, like `rabbitmqctl`. A node without data joins the cluster
 //! automatically, so the driver only removes members and restores replicas.
 
+mod config;
+pub(super) mod descriptor;
 mod handshake;
 mod inventory;
 mod node;
@@ -16,34 +18,17 @@ use self::{inventory::Inventory, node::Node, plan::Plan, status::Status};
 use super::{
     client::{
         tls::TlsFiles,
-        url::{Schemes, Url, address},
+        url::{Url, address},
     },
     driver::{
         ASK_WITHIN, Answer, Ask, AskError, CHANGE_WITHIN, Changing, DataError, DataPlace, Driver, Fault,
         Identity, Lack, MemberChange, SIGHT_WITHIN, ServerMember,
     },
     health::{MemberHealth, Replication},
-    kind::{DefaultEndpoint, Facts, Kind},
+    kind::Kind,
     secret,
 };
 use crate::{admission, bootstrap::Founding, node::Endpoints};
-
-/// The endpoints are the inter-node port and the client port.
-pub(super) const FACTS: Facts = Facts {
-    endpoints: &[
-        DefaultEndpoint { names: &["rabbitmq"], port: 25672 },
-        DefaultEndpoint { names: &["amqp"], port: 5672 },
-    ],
-    default_url: Some("127.0.0.1:25672"),
-    data: None,
-    is_named_by_exec: false,
-    takes_place_itself: true,
-    is_missed: false,
-    recovery: None,
-};
-
-/// The schemes of the inter-node port. An address without a scheme means plain text.
-pub(super) const SCHEMES: Schemes = Schemes { plain: "tcp", secure: "tls", port: 25672 };
 
 /// A joining node counts towards the majority immediately, and can join while other members are down.
 const ABILITY: admission::Kind =
@@ -51,14 +36,14 @@ const ABILITY: admission::Kind =
 
 /// The local RabbitMQ node.
 #[derive(Debug)]
-pub(super) struct RabbitMq {
+struct RabbitMq {
     url: Url,
     tls: TlsFiles,
 }
 
 impl RabbitMq {
     /// Creates a driver for the node whose inter-node port is `url`.
-    pub(super) fn new(url: Url, tls: TlsFiles) -> Self {
+    fn new(url: Url, tls: TlsFiles) -> Self {
         Self { url, tls }
     }
 
@@ -114,7 +99,7 @@ impl RabbitMq {
     /// breaking ties by start time, so it would form a second cluster if no peer were running or its own clock were
     /// behind.
     async fn start_blocker(&self, others: &[Endpoints], now_ms: u64) -> Option<String> {
-        let others = others.iter().filter_map(|endpoints| FACTS.endpoints[0].of(endpoints));
+        let others = others.iter().filter_map(|endpoints| Kind::RabbitMq.facts().endpoints[0].of(endpoints));
         let others: Vec<&str> = others.map(|(_, address)| address).collect();
         if others.is_empty() {
             return None;

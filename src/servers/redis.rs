@@ -1,9 +1,11 @@
 //! Driver for Redis and Valkey with Sentinel. Members are identified by address. The master reports the connected replicas, and
 //! the local Sentinel also remembers those that are down.
 
+mod config;
+pub(super) mod descriptor;
 mod handover;
 mod list;
-pub(super) mod port;
+mod port;
 mod removal;
 mod replication;
 
@@ -17,32 +19,18 @@ use self::{
     port::{Login, Port},
 };
 use super::{
-    client::{
-        tls::TlsFiles,
-        url::{Schemes, Url},
-    },
+    client::{tls::TlsFiles, url::Url},
     driver::{
         ASK_WITHIN, Answer, Ask, AskError, CHANGE_WITHIN, Changing, DataError, DataPlace, Driver, Fault,
         Identity, MemberChange, ServerMember, Sight,
     },
     health::{MemberHealth, Replication},
-    kind::{DefaultEndpoint, Facts, Kind, Recovery},
+    kind::{DefaultEndpoint, Kind},
 };
 use crate::{admission, bootstrap::Founding, node::Endpoints};
 
-/// The ports of the server and of its Sentinel.
-pub(super) const FACTS: Facts = Facts {
-    endpoints: &[SERVER, SENTINEL],
-    default_url: Some("redis://127.0.0.1:6379"),
-    data: None,
-    is_named_by_exec: false,
-    takes_place_itself: true,
-    is_missed: false,
-    recovery: Some(Recovery::Running),
-};
 const SERVER: DefaultEndpoint = DefaultEndpoint { names: &["redis"], port: 6379 };
 const SENTINEL: DefaultEndpoint = DefaultEndpoint { names: &["redis-sentinel"], port: 26379 };
-pub(super) const SCHEMES: Schemes = Schemes { plain: "redis", secure: "rediss", port: 6379 };
 
 /// There are no learners: the Sentinel of a joining server votes as soon as it starts.
 const ABILITY: admission::Kind =
@@ -51,7 +39,7 @@ const NOT_MONITORING: &str = "the local Sentinel must monitor exactly one master
 
 /// The local server and its Sentinel.
 #[derive(Debug)]
-pub(super) struct Redis {
+struct Redis {
     server: Port,
     /// The server's announced address and its Sentinel; `None` if the driver is used only for templates.
     own: Option<(String, Port)>,
@@ -60,7 +48,7 @@ pub(super) struct Redis {
 
 impl Redis {
     /// Creates a driver for the server at `url`, whose agent announces `own`.
-    pub(super) fn new(url: Url, tls: TlsFiles, own: &Endpoints) -> Self {
+    fn new(url: Url, tls: TlsFiles, own: &Endpoints) -> Self {
         let server = Port { url, tls };
         let sentinel = SENTINEL.of(own).and_then(|(_, address)| server.elsewhere(address).ok());
         let address = SERVER.of(own).map(|(_, address)| address.to_owned());

@@ -1,6 +1,8 @@
 //! The driver for ZooKeeper 3.5 or later. It reads state with four-letter words and changes members with `reconfig`.
 
+mod config;
 mod data;
+pub(super) mod descriptor;
 mod list;
 mod port;
 mod session;
@@ -16,8 +18,8 @@ use tokio::{
 };
 
 use self::{
-    list::{CLIENT, ELECTION, List, PEER, Server},
-    port::{Port, SCHEMES},
+    list::{List, PEER, Server},
+    port::Port,
     session::Reconfiguration,
 };
 use super::{
@@ -30,22 +32,10 @@ use super::{
         Identity, MemberChange, SIGHT_WITHIN, ServerMember,
     },
     health::MemberHealth,
-    kind::{DataWords, Facts, Kind, Recovery},
+    kind::Kind,
     secret,
 };
 use crate::{admission, bootstrap::Founding, node::Endpoints};
-
-/// ZooKeeper's default ports and data layout.
-pub(super) const FACTS: Facts = Facts {
-    endpoints: &[PEER, ELECTION, CLIENT],
-    default_url: Some("127.0.0.1:2181"),
-    // The first snapshot is written to the data directory, even if the log is elsewhere.
-    data: Some(DataWords { log_dir: "data_log_dir", log_dir_variable: "ZOO_DATA_LOG_DIR" }),
-    is_named_by_exec: false,
-    takes_place_itself: false,
-    is_missed: false,
-    recovery: Some(Recovery::Start),
-};
 
 /// Timeout for reading the configuration.
 const CONF_TIMEOUT: Duration = Duration::from_secs(2);
@@ -66,7 +56,7 @@ const ABILITY: admission::Kind =
 
 /// The local ZooKeeper server.
 #[derive(Debug)]
-pub(super) struct ZooKeeper {
+struct ZooKeeper {
     port: Port,
 }
 
@@ -77,16 +67,8 @@ struct Status {
     version: Option<String>,
 }
 
-/// Parses the address in `--server zookeeper=ADDRESS`.
-pub(super) fn parse_address(text: &str) -> Result<Url, String> {
-    match text.strip_prefix("tls://") {
-        Some(address) => Ok(Url { schemes: SCHEMES, is_secure: true, ..Url::of_port(address)? }),
-        None => Url::of_port(text),
-    }
-}
-
 impl ZooKeeper {
-    pub(super) fn new(url: Url, files: TlsFiles) -> Self {
+    fn new(url: Url, files: TlsFiles) -> Self {
         Self { port: Port { url, files } }
     }
 

@@ -172,6 +172,10 @@ fn add_tree<'a>(
         Some(name) if is_name(name) => prefix.push(name),
         _ => {}
     }
+    // In a macro, `super::$module` names a module that is not known here. It does not import `super` itself.
+    if tokens.get(at + 1) == Some(&"::") && tokens.get(at + 2) == Some(&"$") {
+        return at + 4;
+    }
     let next = tokens.get(at + 2).is_some_and(|next| is_name(next) || ["{", "*"].contains(next));
     if tokens.get(at + 1) == Some(&"::") && next {
         return add_tree(tokens, at + 2, prefix, found);
@@ -223,6 +227,7 @@ fn a_parent_and_its_child_are_a_circle_if_each_uses_names_of_the_other() {
     assert_eq!(circles_of(&[lib, ("a.rs", "mod c; use c::C;"), ("a/c.rs", "use super::A;")]), both);
     assert_eq!(circles_of(&[lib, ("a.rs", "fn f() { c::f() }"), ("a/c.rs", "type T = super::A;")]), both);
     assert_eq!(circles_of(&[lib, ("a.rs", "mod c;"), ("a/c.rs", "use super::A;")]), [""; 0]);
+    assert_eq!(circles_of(&[lib, ("a.rs", "use c::C;"), ("a/c.rs", "use super::$sibling::B;")]), [""; 0]);
     assert_eq!(
         circles_of(&[lib, ("a.rs", "use c::C;"), ("a/c.rs", "use super::d;"), ("a/d.rs", "")]),
         [""; 0]

@@ -292,7 +292,7 @@ fn consult_agents(
 ) {
     for member in &answer.members {
         // Hooks may leave liveness to the agents entirely.
-        let is_delegated = kind == Kind::Hooks && member.is_up.is_none();
+        let is_delegated = kind.properties().is_status_optional && member.is_up.is_none();
         let agent = list::agent(kind, answer, member, snapshot).filter(|agent| agent.status.is_active());
         let Some(agent) = agent.filter(|_| is_delegated || health.unknown.contains_key(&member.member))
         else {

@@ -68,7 +68,7 @@ impl DataPlace {
     ///
     /// # Errors
     /// The log cannot be read.
-    pub(crate) fn etcd_peer_urls(&self) -> Result<Option<(u64, Vec<String>)>, DataError> {
+    pub(super) fn etcd_peer_urls(&self) -> Result<Option<(u64, Vec<String>)>, DataError> {
         let dir = self.log_dir.clone().unwrap_or_else(|| self.dir.join("member/wal"));
         let Some(id) = identity(&dir)?.map(|ids| ids.member) else { return Ok(None) };
         let (snapshot_index, mut member) = in_snapshot(&self.dir.join("member/snap"), id).unzip();

@@ -26,6 +26,11 @@ impl Setting {
         !["$", "`", "{{", "{%"].iter().any(|mark| self.value.contains(mark))
     }
 
+    /// Returns the value as a path, unless a shell or a template has yet to expand it.
+    pub(crate) fn into_path(self) -> Option<PathBuf> {
+        self.is_literal().then(|| self.value.into())
+    }
+
     /// Fails if the setting has a literal value other than `expected`.
     pub(crate) fn require(&self, expected: &str) -> Result<(), ExecError> {
         if !self.is_literal() || self.value == expected {

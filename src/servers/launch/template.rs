@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn etcd_gets_the_same_members_under_unique_names() {
-        let text = include_str!("../../cli/templates/etcd.args");
+        let text = include_str!("../etcd/templates/etcd.args");
         assert_eq!(
             filler("bootstrap", 2, &[]).fill("etcd", text).unwrap(),
             "--name=box-2\n--initial-advertise-peer-urls=http://10.0.0.2:2380\n\
@@ -331,7 +331,7 @@ mod tests {
         let fill =
             |node: &Json, text| Filler::new(bootstrap.clone(), node.clone(), &set).fill("a template", text);
         for text in
-            [include_str!("../../cli/templates/etcd.args"), include_str!("../../cli/templates/chronik.toml")]
+            [include_str!("../etcd/templates/etcd.args"), include_str!("../chronik/templates/chronik.toml")]
         {
             assert_eq!(fill(&anew, text).unwrap(), fill(&server(2, "b"), text).unwrap());
         }
@@ -339,7 +339,7 @@ mod tests {
 
     #[test]
     fn chronik_gets_its_file() {
-        let text = include_str!("../../cli/templates/chronik.toml");
+        let text = include_str!("../chronik/templates/chronik.toml");
         let file = filler("bootstrap", 2, &[("data_dir", "/data")]).fill("chronik", text).unwrap();
         let file: toml::Table = file.parse().unwrap();
         let peer = |number: u16| {
@@ -361,7 +361,7 @@ mod tests {
 
     #[test]
     fn nats_gets_routes_to_all_and_the_user_of_its_agent() {
-        let text = include_str!("../../cli/templates/nats.conf");
+        let text = include_str!("../nats/templates/nats.conf");
         let server = |number: u16| {
             let addr = |port: u16| format!("10.0.0.{number}:{port}");
             json!({"id": number, "name": "box", "endpoints": {"nats": addr(4222), "nats-route": addr(6222)},
@@ -392,12 +392,12 @@ mod tests {
 
     #[test]
     fn a_server_that_joins_chronik_needs_a_number() {
-        let text = include_str!("../../cli/templates/chronik.toml");
+        let text = include_str!("../chronik/templates/chronik.toml");
         let error = filler("join", 4, &[]).fill("chronik", text).unwrap_err().to_string();
         assert!(error.contains("which admit it and give it one, or say --set node_id=N"), "{error}");
         let file = filler("join", 4, &[("node_id", "4")]).fill("chronik", text).unwrap();
         assert!(file.contains("node_id = 4\n") && file.contains("[[peers]]\nid = 4\n"), "{file}");
-        let remark = include_str!("../../cli/templates/chronik.join");
+        let remark = include_str!("../chronik/templates/chronik.join");
         let remark = filler("join", 4, &[("node_id", "4")]).fill("chronik", remark).unwrap();
         assert!(remark.contains("10.0.0.1:10001, 10.0.0.2:10002, 10.0.0.3:10003"), "{remark}");
         assert!(remark.contains(r#"-d '{"node_id":4,"kafka_addr":"10.0.0.4:9092","#), "{remark}");
@@ -410,7 +410,7 @@ mod tests {
             "me": {"founder": false, "voter": false, "ordinal": null}, "founders": [], "voters": []});
         let filler = Filler::new(bootstrap, server(4, "box"), &[("node_id".to_owned(), "4".to_owned())]);
         for template in
-            [include_str!("../../cli/templates/etcd.args"), include_str!("../../cli/templates/chronik.toml")]
+            [include_str!("../etcd/templates/etcd.args"), include_str!("../chronik/templates/chronik.toml")]
         {
             let error = filler.fill("a template", template).unwrap_err().to_string();
             assert!(error.contains("is known that it could ask: report them with"), "{error}");

@@ -30,7 +30,7 @@ pub(super) struct Port {
 }
 
 /// The credentials of all servers and Sentinels.
-pub(in crate::servers) struct Login {
+pub(super) struct Login {
     /// The ACL user; `None` for the default user.
     pub(super) user: Option<String>,
     pub(super) password: String,
@@ -38,7 +38,7 @@ pub(in crate::servers) struct Login {
 
 impl Login {
     /// Reads either a password, or a user name and a password on two lines.
-    pub(in crate::servers) fn read(path: &Path) -> Result<Self, Fault> {
+    pub(super) fn read(path: &Path) -> Result<Self, Fault> {
         match secret::read_lines(path)?.lines().collect::<Vec<_>>()[..] {
             [password] => Ok(Self { user: None, password: password.to_owned() }),
             [user, password] => {

@@ -8,8 +8,9 @@ use std::{
 
 use super::yaml::Document;
 use crate::servers::{
-    DataPlace,
+    driver::DataPlace,
     launch::{
+        built_in::Directories,
         command::Launch,
         error::ExecError,
         file::{Rendered, read},
@@ -19,7 +20,6 @@ use crate::servers::{
     },
 };
 
-pub(super) const PROGRAMS: &[&str] = &["etcd"];
 /// The name of the merged copy of the user's configuration file, which is written to the data directory.
 pub(super) const MERGED: &str = ".chronik-etcd.yml";
 /// Other ways to find the initial members, which etcd rejects together with `initial-cluster`.
@@ -28,13 +28,13 @@ const DISCOVERY: &[&str] =
 const PEER: &str = "endpoint(node, 'etcd-peer', 'peer')";
 
 /// The settings that etcd would use without `exec`.
-pub(super) struct Settings {
+struct Settings {
     launch: Launch,
     file: Option<(Setting, Document)>,
 }
 
 impl Settings {
-    pub(super) fn load(launch: &Launch, pending: &[Rendered]) -> Result<Self, ExecError> {
+    fn load(launch: &Launch, pending: &[Rendered]) -> Result<Self, ExecError> {
         let flag = launch.flag(&["config-file"]).filter(|flag| !flag.value.is_empty());
         let named = flag.or_else(|| launch.variable("ETCD_CONFIG_FILE"));
         let load = |named: Setting| {
@@ -47,7 +47,7 @@ impl Settings {
         Ok(Self { launch: launch.clone(), file: readable.map(load).transpose()? })
     }
 
-    pub(super) fn get(&self, key: &str) -> Option<Setting> {
+    fn get(&self, key: &str) -> Option<Setting> {
         if let Some((file, document)) = &self.file {
             return Some(Setting::in_file(Path::new(&file.value), key, document.get(key)?));
         }
@@ -55,12 +55,12 @@ impl Settings {
         setting.filter(|setting| !setting.value.is_empty())
     }
 
-    pub(super) fn path(&self, key: &str) -> Option<PathBuf> {
-        self.get(key).filter(Setting::is_literal).map(|setting| setting.value.into())
+    fn path(&self, key: &str) -> Option<PathBuf> {
+        self.get(key).and_then(Setting::into_path)
     }
 
     /// Returns the URL scheme of the peer listener, preferring the listener on the advertised port.
-    pub(super) fn peer_scheme(&self, filler: &Filler) -> Option<String> {
+    fn peer_scheme(&self, filler: &Filler) -> Option<String> {
         let port = filler.fill("the peer endpoint", &format!("{{{{ port({PEER}) }}}}")).ok()?;
         let listen = self.get("listen-peer-urls")?;
         Some(urls(&listen.value).min_by_key(|url| url.port != port)?.scheme.to_owned())
@@ -69,6 +69,24 @@ impl Settings {
     fn enabled(&self, key: &str) -> Option<Setting> {
         self.get(key).filter(|it| !["false", "f", "0", "no", "n", "off"].contains(&&*it.value.to_lowercase()))
     }
+}
+
+/// Returns the data and log directories that etcd would use.
+pub(super) fn read_directories(launch: &Launch, pending: &[Rendered]) -> Result<Directories, ExecError> {
+    let settings = Settings::load(launch, pending)?;
+    Ok(Directories { data: settings.get("data-dir"), log: settings.get("wal-dir") })
+}
+
+/// Makes the template's `scheme` default to the scheme of etcd's peer listener.
+pub(super) fn set_default_scheme(
+    launch: &Launch,
+    pending: &[Rendered],
+    filler: &mut Filler,
+) -> Result<(), ExecError> {
+    if let Some(scheme) = Settings::load(launch, pending)?.peer_scheme(filler) {
+        filler.set_default("scheme", &scheme);
+    }
+    Ok(())
 }
 
 /// Applies the template's flags, as flags or in a merged copy of the configuration file.

@@ -5,10 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{
-    cli::{configuration::Configuration, output::Output},
-    servers::launch::{data_dir, file::read_previous},
-};
+use crate::servers::launch::{data_dir, file::read_previous};
 
 const DEFAULT: &str = "./data";
 
@@ -16,22 +13,16 @@ const DEFAULT: &str = "./data";
 ///
 /// In the first release `--attest` did not change the template's default. A server that was set up that way keeps its
 /// data in `./data`, and must not be restarted on the `--attest` directory, where it would find none.
-pub(super) fn choose(
-    named: Option<PathBuf>,
-    configuration: &Configuration,
-    output: &mut Output<'_>,
-) -> io::Result<Option<PathBuf>> {
-    let Some(file) = configuration.chronik_output_without_data_dir() else { return Ok(named) };
-    let Some(named) = named else { return Ok(Some(DEFAULT.into())) };
-    if !uses_default(file) || !keeps_default(&named, configuration.outputs()) {
-        return Ok(Some(named));
+pub(super) fn choose(named: Option<PathBuf>, file: &Path, outputs: &[PathBuf]) -> (PathBuf, Option<String>) {
+    let Some(named) = named else { return (DEFAULT.into(), None) };
+    if !uses_default(file) || !keeps_default(&named, outputs) {
+        return (named, None);
     }
     let (file, named) = (file.display(), named.display());
-    writeln!(
-        output.err,
+    let note = format!(
         "using the data in {DEFAULT}, which {file} names: pass --attest {DEFAULT}, or delete that file to use {named}"
-    )?;
-    Ok(Some(DEFAULT.into()))
+    );
+    (DEFAULT.into(), Some(note))
 }
 
 /// Returns true if the configuration file from the previous start names the default data directory.

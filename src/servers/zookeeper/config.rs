@@ -11,7 +11,6 @@ use crate::servers::launch::{
     start::Start,
 };
 
-pub(super) const PROGRAMS: &[&str] = &["org.apache.zookeeper.server.quorum.QuorumPeerMain", "zkServer.sh"];
 const COMMANDS: &str = "4lw.commands.whitelist";
 
 /// Makes ZooKeeper read the generated file. The user's file is copied into it, because ZooKeeper rewrites its file.

@@ -14,7 +14,6 @@ use crate::servers::launch::{
     start::Start,
 };
 
-pub(super) const PROGRAMS: &[&str] = &["rabbitmq-server"];
 const CONFIG_FILE: &str = "RABBITMQ_CONFIG_FILE";
 
 /// Makes RabbitMQ read the generated file, with the user's main file merged into it.

@@ -11,8 +11,6 @@ use crate::servers::launch::{
     start::Start,
 };
 
-pub(super) const PROGRAMS: &[&str] = &["chronik-server"];
-
 /// Makes Chronik read the generated file, with the user's configuration file merged into it.
 pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
     let mut merged = parse(start, start.path)?;

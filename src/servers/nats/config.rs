@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::nats_file::Outline;
+use super::config_parser::Outline;
 use crate::servers::launch::{
     error::ExecError,
     file::Rendered,
@@ -10,7 +10,6 @@ use crate::servers::launch::{
     start::Start,
 };
 
-pub(super) const PROGRAMS: &[&str] = &["nats-server"];
 const STORE: &[&str] =
     &["jetstream.store_dir", "jetstream.storedir", "jetstream.store", "store_dir", "storedir"];
 

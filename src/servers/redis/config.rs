@@ -9,7 +9,6 @@ use crate::servers::launch::{
     start::Start,
 };
 
-pub(super) const PROGRAMS: &[&str] = &["redis-server", "valkey-server"];
 /// The comment line that marks a merged file. It survives `CONFIG REWRITE`, which preserves comments.
 const MERGED: &str = "# Merged by chronik-agent from the user's file and the cluster settings.";
 /// The maximum include depth, which stops include cycles.

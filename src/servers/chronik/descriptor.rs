@@ -1,0 +1,49 @@
+//! Registers Chronik: its `--server` address, default ports, driver and template.
+
+use super::{Chronik, RAFT, config, default_data_dir};
+use crate::servers::{
+    client::{http::Client, url::Url},
+    descriptor::{AddressSyntax, Descriptor, Properties},
+    kind::{DefaultEndpoint, Facts},
+    launch::built_in::BuiltInTemplate,
+};
+
+pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
+    properties: Properties {
+        templates: &[TEMPLATE],
+        ..Properties::new("chronik", "Chronik 2.10 or later", FACTS)
+    },
+    address: AddressSyntax::url(str::parse),
+    new_driver: |url, endpoints, tls, _| {
+        Box::new(Chronik::new(Client::new(url.clone(), tls.clone()).with_secret("x-api-key"), endpoints))
+    },
+};
+
+/// Chronik's default ports. It derives the API port from the node id unless one is set, so `exec` sets it.
+const FACTS: Facts = Facts {
+    endpoints: &[
+        RAFT,
+        DefaultEndpoint { names: &["kafka"], port: 9092 },
+        DefaultEndpoint { names: &["wal"], port: 9291 },
+    ],
+    default_url: Some("http://127.0.0.1:6092"),
+    data: None,
+    is_named_by_exec: false,
+    takes_place_itself: false,
+    is_missed: true,
+    recovery: None,
+};
+
+const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
+    output: Some("cluster.toml"),
+    programs: &["chronik-server"],
+    configure: config::configure,
+    is_always_rewritten: true,
+    variables: &[
+        ("CHRONIK_UNIFIED_API_PORT", "{{ api_port | default }}"),
+        ("CHRONIK_ADMIN_API_KEY", "{{ api_key | default }}"),
+    ],
+    join_instructions: Some(include_str!("templates/chronik.join")),
+    choose_data_dir: Some(default_data_dir::choose),
+    ..BuiltInTemplate::new("chronik", include_str!("templates/chronik.toml"))
+};

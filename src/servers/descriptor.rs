@@ -1,0 +1,102 @@
+//! Defines the descriptor, which tells the rest of the agent everything that is specific to one kind of server.
+
+use std::{ffi::OsString, net::SocketAddr, path::Path};
+
+use super::{
+    client::{tls::TlsFiles, url::Url},
+    driver::Driver,
+    fault::Fault,
+    kind::Facts,
+    launch::built_in::BuiltInTemplate,
+    secret,
+};
+use crate::{node::Endpoints, signing::NodeKey};
+
+/// Describes one kind of server. `A` is the type of the address in `--server KIND=ADDRESS`.
+pub(super) struct Descriptor<A> {
+    pub(super) properties: Properties,
+    pub(super) address: AddressSyntax<A>,
+    pub(super) new_driver: NewDriver<A>,
+}
+
+/// Creates a driver from the server's address, the endpoints that the agent advertises, the TLS and credential files,
+/// and the agent's key.
+type NewDriver<A> = fn(&A, &Endpoints, &TlsFiles, Option<&NodeKey>) -> Box<dyn Driver>;
+
+/// The part of a [`Descriptor`] that does not depend on the server's address.
+#[derive(Debug)]
+pub(crate) struct Properties {
+    /// The name in `--server`. It is part of stored server ids, so it must never change.
+    pub(super) name: &'static str,
+    /// The product name and the supported versions.
+    pub(super) description: &'static str,
+    pub(super) facts: Facts,
+    /// Checks that the file given by `--server-secret-file` is readable and has the format that this server needs.
+    pub(super) check_secret: fn(&Path) -> Result<(), Fault>,
+    /// True if a poll may omit the leader and which members are up. The agents then rely on their own view.
+    pub(crate) is_status_optional: bool,
+    /// The templates that `exec` renders if the user gives no `--template`.
+    pub(crate) templates: &'static [BuiltInTemplate],
+    /// How `demo --server` runs this server; `None` if it cannot.
+    pub(crate) demo: Option<Demo>,
+}
+
+impl Properties {
+    /// Creates the properties of a server that has no templates and no demo, and accepts any secret.
+    pub(super) const fn new(name: &'static str, description: &'static str, facts: Facts) -> Self {
+        Self {
+            name,
+            description,
+            facts,
+            check_secret: |path| secret::read(path).map(drop),
+            is_status_optional: false,
+            templates: &[],
+            demo: None,
+        }
+    }
+}
+
+/// The functions that handle the address in `--server KIND=ADDRESS`.
+pub(super) struct AddressSyntax<A> {
+    /// Parses the address. The error message is worded to follow the flag's value.
+    pub(super) parse: fn(&str) -> Result<A, String>,
+    /// Formats the address so that `parse` accepts it.
+    pub(super) format: fn(&A) -> String,
+    /// Returns true if the agent connects to this address over TLS.
+    pub(super) uses_tls: fn(&A) -> bool,
+    /// Checks that any local files named by the address are usable.
+    pub(super) check: fn(&A) -> Result<(), String>,
+}
+
+impl AddressSyntax<Url> {
+    /// The syntax `SCHEME://HOST:PORT`.
+    pub(super) const fn url(parse: fn(&str) -> Result<Url, String>) -> Self {
+        Self { parse, format: Url::to_string, uses_tls: |url| url.is_secure, check: |_| Ok(()) }
+    }
+
+    /// The syntax `HOST:PORT`, which has a scheme only for TLS.
+    pub(super) const fn host_port(parse: fn(&str) -> Result<Url, String>) -> Self {
+        Self {
+            format: |url| if url.is_secure { url.to_string() } else { url.authority() },
+            ..Self::url(parse)
+        }
+    }
+}
+
+/// Describes how `demo --server` runs a server next to each agent.
+#[derive(Debug)]
+pub(crate) struct Demo {
+    /// The server's executable, which must be in `PATH`.
+    pub(crate) program: &'static str,
+    /// Returns the agent's `--server` and `--endpoint` flags.
+    pub(crate) agent_flags: fn(DemoAddresses) -> Vec<String>,
+    /// Returns the server's arguments for the given data directory. `exec` adds the cluster settings.
+    pub(crate) arguments: fn(DemoAddresses, &Path) -> Vec<OsString>,
+}
+
+/// The loopback addresses that the demo reserves for one server.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DemoAddresses {
+    pub(crate) client: SocketAddr,
+    pub(crate) peer: SocketAddr,
+}

@@ -1,0 +1,71 @@
+//! Registers etcd: its `--server` address, default ports, driver, template and demo.
+
+use std::{ffi::OsString, path::Path};
+
+use super::{Etcd, PEER, config};
+use crate::servers::{
+    client::{http::Client, url::Url},
+    descriptor::{AddressSyntax, Demo, DemoAddresses, Descriptor, Properties},
+    fault::Fault,
+    kind::{DataWords, DefaultEndpoint, Facts, Recovery},
+    launch::built_in::BuiltInTemplate,
+    secret,
+};
+
+pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
+    properties: Properties {
+        check_secret,
+        templates: &[TEMPLATE],
+        demo: Some(DEMO),
+        ..Properties::new("etcd", "etcd 3.4 or later", FACTS)
+    },
+    address: AddressSyntax::url(str::parse),
+    new_driver: |url, endpoints, tls, _| {
+        Box::new(Etcd::new(Client::new(url.clone(), tls.clone()), endpoints))
+    },
+};
+
+/// etcd's default ports and data layout.
+const FACTS: Facts = Facts {
+    endpoints: &[PEER, DefaultEndpoint { names: &["client", "etcd-client"], port: 2379 }],
+    default_url: Some("http://127.0.0.1:2379"),
+    data: Some(DataWords { log_dir: "wal_dir", log_dir_variable: "ETCD_WAL_DIR" }),
+    is_named_by_exec: false,
+    takes_place_itself: false,
+    is_missed: false,
+    recovery: Some(Recovery::Start),
+};
+
+const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
+    programs: &["etcd"],
+    configure: config::configure,
+    merged_files: &[config::MERGED],
+    join_instructions: Some(include_str!("templates/etcd.join")),
+    set_defaults: config::set_default_scheme,
+    read_directories: Some(config::read_directories),
+    ..BuiltInTemplate::new("etcd", include_str!("templates/etcd.args"))
+};
+
+const DEMO: Demo = Demo { program: "etcd", agent_flags: demo_agent_flags, arguments: demo_arguments };
+
+fn check_secret(path: &Path) -> Result<(), Fault> {
+    if secret::read(path)?.contains(':') {
+        return Ok(());
+    }
+    Err(Fault::Secret(format!("{}: the file must contain USER:PASSWORD", path.display())))
+}
+
+fn demo_agent_flags(DemoAddresses { client, peer }: DemoAddresses) -> Vec<String> {
+    vec![
+        format!("--server=etcd=http://{client}"),
+        format!("--endpoint=peer={peer}"),
+        format!("--endpoint=client={client}"),
+    ]
+}
+
+fn demo_arguments(DemoAddresses { client, peer }: DemoAddresses, data_dir: &Path) -> Vec<OsString> {
+    let (client, peer) = (format!("http://{client}"), format!("http://{peer}"));
+    let urls =
+        ["--listen-client-urls", &client, "--advertise-client-urls", &client, "--listen-peer-urls", &peer];
+    ["--data-dir".into(), data_dir.into()].into_iter().chain(urls.map(OsString::from)).collect()
+}

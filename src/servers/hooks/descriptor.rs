@@ -1,0 +1,47 @@
+//! Registers the `hooks` kind: its directory in `--server`, and its driver.
+
+use std::path::PathBuf;
+
+use chronik_providers::expand_path;
+
+use super::{Hooks, check};
+use crate::servers::{
+    descriptor::{AddressSyntax, Descriptor, Properties},
+    kind::Facts,
+};
+
+pub(in crate::servers) static DESCRIPTOR: Descriptor<PathBuf> = Descriptor {
+    properties: Properties {
+        is_status_optional: true,
+        ..Properties::new("hooks", "Any other server, using hook programs in a directory", FACTS)
+    },
+    address: AddressSyntax {
+        parse: parse_directory,
+        format: |dir| dir.display().to_string(),
+        uses_tls: |_| false,
+        check: |dir| check(dir),
+    },
+    new_driver: |dir, endpoints, _, _| Box::new(Hooks::new(dir.clone(), endpoints)),
+};
+
+/// The static properties of a server managed through hooks. There are no defaults: the agent knows only what the hooks
+/// report.
+const FACTS: Facts = Facts {
+    endpoints: &[],
+    default_url: None,
+    data: None,
+    is_named_by_exec: false,
+    takes_place_itself: false,
+    is_missed: false,
+    recovery: None,
+};
+
+fn parse_directory(text: &str) -> Result<PathBuf, String> {
+    if text.starts_with('/') {
+        Ok(PathBuf::from(text))
+    } else if text.starts_with(['~', '$']) {
+        expand_path(text)
+    } else {
+        Err("needs an absolute directory path: write hooks=/etc/chronik-agent/hooks".to_owned())
+    }
+}

@@ -1,0 +1,42 @@
+//! Registers NATS: its `--server` address, default ports, driver and template.
+
+use super::{Nats, config};
+use crate::servers::{
+    client::url::{Schemes, Url},
+    descriptor::{AddressSyntax, Descriptor, Properties},
+    kind::{DefaultEndpoint, Facts},
+    launch::built_in::BuiltInTemplate,
+};
+
+pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
+    properties: Properties {
+        templates: &[TEMPLATE],
+        ..Properties::new("nats", "NATS with JetStream, 2.9 or later", FACTS)
+    },
+    address: AddressSyntax::url(|text| Url::read(text, SCHEMES)),
+    new_driver: |url, _, tls, key| Box::new(Nats::new(url.clone(), tls.clone(), key)),
+};
+
+/// NATS's static properties. Members are identified by their client port; the second port carries cluster routes.
+const FACTS: Facts = Facts {
+    endpoints: &[
+        DefaultEndpoint { names: &["nats"], port: 4222 },
+        DefaultEndpoint { names: &["nats-route"], port: 6222 },
+    ],
+    default_url: Some("nats://127.0.0.1:4222"),
+    data: None,
+    is_named_by_exec: true,
+    takes_place_itself: true,
+    is_missed: false,
+    recovery: None,
+};
+
+const SCHEMES: Schemes = Schemes { plain: "nats", secure: "tls", port: 4222 };
+
+const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
+    output: Some("nats.conf"),
+    programs: &["nats-server"],
+    configure: config::configure,
+    is_always_rewritten: true,
+    ..BuiltInTemplate::new("nats", include_str!("templates/nats.conf"))
+};

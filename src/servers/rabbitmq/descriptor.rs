@@ -1,0 +1,53 @@
+//! Registers RabbitMQ: its `--server` address, default ports, driver and template.
+
+use super::{RabbitMq, config};
+use crate::servers::{
+    client::url::{Schemes, Url},
+    descriptor::{AddressSyntax, Descriptor, Properties},
+    kind::{DefaultEndpoint, Facts},
+    launch::built_in::BuiltInTemplate,
+};
+
+pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
+    properties: Properties {
+        templates: &[TEMPLATE],
+        ..Properties::new("rabbitmq", "RabbitMQ 3.10 or later", FACTS)
+    },
+    address: AddressSyntax::host_port(parse_address),
+    new_driver: |url, _, tls, _| Box::new(RabbitMq::new(url.clone(), tls.clone())),
+};
+
+/// The endpoints are the inter-node port and the client port.
+const FACTS: Facts = Facts {
+    endpoints: &[
+        DefaultEndpoint { names: &["rabbitmq"], port: 25672 },
+        DefaultEndpoint { names: &["amqp"], port: 5672 },
+    ],
+    default_url: Some("127.0.0.1:25672"),
+    data: None,
+    is_named_by_exec: false,
+    takes_place_itself: true,
+    is_missed: false,
+    recovery: None,
+};
+
+/// The schemes of the inter-node port. An address without a scheme means plain text.
+const SCHEMES: Schemes = Schemes { plain: "tcp", secure: "tls", port: 25672 };
+
+const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
+    output: Some("rabbitmq.conf"),
+    programs: &["rabbitmq-server"],
+    configure: config::configure,
+    is_always_rewritten: true,
+    variables: &[
+        ("RABBITMQ_NODENAME", "rabbit@{{ host(endpoint(node, 'rabbitmq')) }}"),
+        ("RABBITMQ_USE_LONGNAME", "{{ '.' in host(endpoint(node, 'rabbitmq')) }}"),
+        ("RABBITMQ_MNESIA_BASE", "{{ data_dir | default }}"),
+        ("RABBITMQ_ERLANG_COOKIE", "{{ cookie | default }}"),
+    ],
+    ..BuiltInTemplate::new("rabbitmq", include_str!("templates/rabbitmq.conf"))
+};
+
+fn parse_address(text: &str) -> Result<Url, String> {
+    if text.contains("://") { Url::read(text, SCHEMES) } else { Url::of_port(text) }
+}

@@ -1,0 +1,49 @@
+//! Registers Redis: its `--server` address, default ports, driver and templates.
+
+use super::{Redis, SENTINEL, SERVER, config, port::Login};
+use crate::servers::{
+    client::url::{Schemes, Url},
+    descriptor::{AddressSyntax, Descriptor, Properties},
+    kind::{Facts, Recovery},
+    launch::built_in::BuiltInTemplate,
+};
+
+pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
+    properties: Properties {
+        check_secret: |path| Login::read(path).map(drop),
+        templates: &[SERVER_TEMPLATE, SENTINEL_TEMPLATE],
+        ..Properties::new("redis", "Redis with Sentinel, 6.2 or later", FACTS)
+    },
+    address: AddressSyntax::url(|text| Url::read(text, SCHEMES)),
+    new_driver: |url, endpoints, tls, _| Box::new(Redis::new(url.clone(), tls.clone(), endpoints)),
+};
+
+/// The ports of the server and of its Sentinel.
+const FACTS: Facts = Facts {
+    endpoints: &[SERVER, SENTINEL],
+    default_url: Some("redis://127.0.0.1:6379"),
+    data: None,
+    is_named_by_exec: false,
+    takes_place_itself: true,
+    is_missed: false,
+    recovery: Some(Recovery::Running),
+};
+
+const SCHEMES: Schemes = Schemes { plain: "redis", secure: "rediss", port: 6379 };
+
+const SERVER_TEMPLATE: BuiltInTemplate = BuiltInTemplate {
+    output: Some("redis.conf"),
+    programs: &["redis-server", "valkey-server"],
+    configure: config::configure,
+    is_rewritten_on_recovery: false,
+    holds_secret: true,
+    ..BuiltInTemplate::new("redis", include_str!("templates/redis.conf"))
+};
+
+const SENTINEL_TEMPLATE: BuiltInTemplate = BuiltInTemplate {
+    // Sentinel rewrites its file constantly. Directly in the data directory, that would look like a write by Redis.
+    output: Some("sentinel/sentinel.conf"),
+    is_rewritten_on_recovery: false,
+    holds_secret: true,
+    ..BuiltInTemplate::new("sentinel", include_str!("templates/sentinel.conf"))
+};

@@ -1,0 +1,51 @@
+//! Registers ZooKeeper: its `--server` address, default ports, driver and template.
+
+use super::{
+    ZooKeeper, config,
+    list::{CLIENT, ELECTION, PEER},
+    port::SCHEMES,
+};
+use crate::servers::{
+    client::url::Url,
+    descriptor::{AddressSyntax, Descriptor, Properties},
+    kind::{DataWords, Facts, Recovery},
+    launch::built_in::BuiltInTemplate,
+};
+
+pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
+    properties: Properties {
+        templates: &[TEMPLATE],
+        ..Properties::new("zookeeper", "ZooKeeper 3.5 or later", FACTS)
+    },
+    address: AddressSyntax::host_port(parse_address),
+    new_driver: |url, _, tls, _| Box::new(ZooKeeper::new(url.clone(), tls.clone())),
+};
+
+/// ZooKeeper's default ports and data layout.
+const FACTS: Facts = Facts {
+    endpoints: &[PEER, ELECTION, CLIENT],
+    default_url: Some("127.0.0.1:2181"),
+    // The first snapshot is written to the data directory, even if the log is elsewhere.
+    data: Some(DataWords { log_dir: "data_log_dir", log_dir_variable: "ZOO_DATA_LOG_DIR" }),
+    is_named_by_exec: false,
+    takes_place_itself: false,
+    is_missed: false,
+    recovery: Some(Recovery::Start),
+};
+
+const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
+    output: Some("zoo.cfg"),
+    programs: &["org.apache.zookeeper.server.quorum.QuorumPeerMain", "zkServer.sh"],
+    configure: config::configure,
+    holds_secret: true,
+    initial_files: &[("myid", "{{ me.ordinal }}\n")],
+    ..BuiltInTemplate::new("zookeeper", include_str!("templates/zookeeper.cfg"))
+};
+
+/// Parses the address in `--server zookeeper=ADDRESS`.
+fn parse_address(text: &str) -> Result<Url, String> {
+    match text.strip_prefix("tls://") {
+        Some(address) => Ok(Url { schemes: SCHEMES, is_secure: true, ..Url::of_port(address)? }),
+        None => Url::of_port(text),
+    }
+}
