@@ -221,7 +221,7 @@ fn etcd_is_founded_survives_a_loss_and_is_joined() {
     within(PATIENCE, || check_names(&[&pairs[0], &pairs[1], &fourth], &members(&fourth)?));
     assert_eq!(etcdctl(&fourth, &["get", "key"]).unwrap(), "key\nbefore\n");
     let log = fourth.log();
-    assert!(log.contains("This server joins: a member of the cluster must have added it"), "{log}");
+    assert!(log.contains("This server is joining an existing cluster. It must first be added"), "{log}");
     let voter = |pair: &Pair| format!("--voter=peer={}:2380", pair.addr);
     let report = [voter(&pairs[0]), voter(&pairs[1]), voter(&fourth)];
     let complete = ["bootstrap", "complete", &pairs[0].agent.at(), "--config-index", "3"].map(str::to_owned);

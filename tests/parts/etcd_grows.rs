@@ -120,7 +120,7 @@ fn a_fourth_votes_without_a_hand() {
     });
     let log = fourth.log();
     assert!(
-        log.contains("the server is not among the members yet") && !log.contains("must have added it"),
+        log.contains("the server is not among the members yet") && !log.contains("must first be added"),
         "{log}"
     );
     check(writer, &fourth);

@@ -387,14 +387,14 @@ mod tests {
             assert!(file.contains(&format!("\n{line}\n")), "{line} is not in {file}");
         }
         let alone = fill("join", 4, &[]).unwrap_err().to_string();
-        assert!(alone.contains("no voter is known that it could ask"), "{alone}");
+        assert!(alone.contains("cannot join the cluster because no voter is known"), "{alone}");
     }
 
     #[test]
     fn a_server_that_joins_chronik_needs_a_number() {
         let text = include_str!("../chronik/templates/chronik.toml");
         let error = filler("join", 4, &[]).fill("chronik", text).unwrap_err().to_string();
-        assert!(error.contains("which admit it and give it one, or say --set node_id=N"), "{error}");
+        assert!(error.contains("they add it and assign one, or pass --set node_id=N"), "{error}");
         let file = filler("join", 4, &[("node_id", "4")]).fill("chronik", text).unwrap();
         assert!(file.contains("node_id = 4\n") && file.contains("[[peers]]\nid = 4\n"), "{file}");
         let remark = include_str!("../chronik/templates/chronik.join");
@@ -413,7 +413,7 @@ mod tests {
             [include_str!("../etcd/templates/etcd.args"), include_str!("../chronik/templates/chronik.toml")]
         {
             let error = filler.fill("a template", template).unwrap_err().to_string();
-            assert!(error.contains("is known that it could ask: report them with"), "{error}");
+            assert!(error.contains("no voter is known: report the voters with"), "{error}");
         }
     }
 
