@@ -264,8 +264,8 @@ fn a_program_that_hangs_floods_or_fails_changes_nothing_and_leaves_nothing_runni
     troubles("/members failed (exit status: 3: no such server): run it by hand");
     write_hook(&hooks, "members", "yes");
     troubles("answered with more than 262144 bytes");
-    write_hook(&hooks, "members", "yes >&2");
-    troubles("answered with more than 4096 bytes");
+    write_hook(&hooks, "members", "seq 50000 >&2; exit 4");
+    troubles("/members failed (exit status: 4: 50000)");
     write_hook(&hooks, "members", "echo '{}'");
     troubles("gave no usable reply (missing field `member`");
     // The hook hangs, as does its child, whose pid it writes to a file.

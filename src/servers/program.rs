@@ -1,9 +1,13 @@
 //! Runs a user-supplied program to completion, with limits on its run time and output. Any processes that it started
 //! are killed afterwards.
 
-use std::{process::Stdio, time::Duration};
+use std::{
+    io,
+    process::{ExitStatus, Stdio},
+    time::Duration,
+};
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
     process::{Child, Command},
@@ -11,10 +15,12 @@ use tokio::{
 
 use super::driver::Fault;
 
-/// Maximum size of the program's standard error, of which only the last line is shown.
-const MOST_WORDS: usize = 4 << 10;
+/// Number of bytes kept from the end of the program's standard error, of which only the last line is shown.
+const STDERR_TAIL: usize = 4 << 10;
 /// Maximum number of characters shown from the last line of standard error.
 const WORDS_SHOWN: usize = 200;
+/// Interval between checks for the exit of a program that has closed its output, which it normally does by exiting.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Exit codes that say nothing about the server: `EX_NOPERM`, and a shell's "not executable" and "not found".
 const INCONCLUSIVE_CODES: [i32; 3] = [77, 126, 127];
@@ -25,7 +31,7 @@ pub(crate) enum Failure {
     /// The program timed out.
     #[error("it timed out after {} s, and was killed", .0.as_secs())]
     Late(Duration),
-    /// The program's output exceeded the size limit.
+    /// The program's standard output exceeded the size limit.
     #[error("it wrote more than {0} bytes, and was killed")]
     TooLong(usize),
     /// The program could not be started, or exited with one of [`INCONCLUSIVE_CODES`].
@@ -47,18 +53,46 @@ impl From<Failure> for Fault {
     }
 }
 
-/// A child process whose whole process group is killed on drop.
+/// A child process that leads its own process group. The group is killed when the child exits, or on drop.
 struct Group {
     child: Child,
-    id: Option<Pid>,
+}
+
+impl Group {
+    /// Returns the group's id, or `None` once the child is reaped, because the id may then belong to another process.
+    fn id(&self) -> Option<Pid> {
+        Pid::from_raw(i32::try_from(self.child.id()?).ok()?)
+    }
+
+    fn kill(&self) {
+        if let Some(id) = self.id() {
+            // An error means that no process is left that the agent may signal.
+            kill_process_group(id, Signal::KILL).ok();
+        }
+    }
+
+    /// Waits for the child to exit, but does not reap it, so that its id stays reserved.
+    async fn exited(&self) -> io::Result<()> {
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        while let Some(id) = self.id()
+            && waitid(WaitId::Pid(id), options)?.is_none()
+        {
+            tokio::time::sleep(EXIT_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Waits for the child to exit, kills the processes that it left behind, and only then reaps it.
+    async fn wait(&mut self) -> io::Result<ExitStatus> {
+        self.exited().await?;
+        self.kill();
+        self.child.wait().await
+    }
 }
 
 impl Drop for Group {
     fn drop(&mut self) {
-        if let Some(id) = self.id {
-            // An error means that the group has already exited.
-            kill_process_group(id, Signal::KILL).ok();
-        }
+        self.kill();
     }
 }
 
@@ -78,21 +112,25 @@ pub(crate) async fn run(
         .kill_on_drop(true)
         .spawn()
         .map_err(|error| Failure::Inconclusive(error.to_string()))?;
-    let id = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
-    let mut group = Group { child, id };
-    let ended = tokio::time::timeout(within, end_of(&mut group.child, input, most)).await;
+    let mut group = Group { child };
+    let ended = tokio::time::timeout(within, end_of(&mut group, input, most)).await;
     ended.map_err(|_| Failure::Late(within))?
 }
 
-async fn end_of(child: &mut Child, input: &[u8], most: usize) -> Result<Vec<u8>, Failure> {
-    if let Some(mut stdin) = child.stdin.take() {
-        // The program does not have to read its input.
-        stdin.write_all(input).await.ok();
-    }
-    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
-    let (output, words) =
-        futures_util::future::try_join(all_of(stdout, most), all_of(stderr, MOST_WORDS)).await?;
-    let status = child.wait().await.map_err(|error| Failure::Failed(error.to_string()))?;
+async fn end_of(group: &mut Group, input: &[u8], most: usize) -> Result<Vec<u8>, Failure> {
+    let Child { stdin, stdout, stderr, .. } = &mut group.child;
+    let write_input = async {
+        if let Some(mut stdin) = stdin.take() {
+            // The program does not have to read its input.
+            stdin.write_all(input).await.ok();
+        }
+        Ok(())
+    };
+    // Serve all three pipes at once, because the program may fill an output pipe before it has read its input.
+    let ((), output, words) = tokio::try_join!(write_input, all_of(stdout.take(), most), async {
+        Ok(read_tail(stderr.take()).await)
+    })?;
+    let status = group.wait().await.map_err(|error| Failure::Failed(error.to_string()))?;
     if status.success() {
         return Ok(output);
     }
@@ -112,4 +150,81 @@ async fn all_of(pipe: Option<impl AsyncRead + Unpin>, most: usize) -> Result<Vec
         pipe.take(most as u64 + 1).read_to_end(&mut bytes).await.ok();
     }
     if bytes.len() > most { Err(Failure::TooLong(most)) } else { Ok(bytes) }
+}
+
+/// Reads a pipe to its end, and returns its last [`STDERR_TAIL`] bytes.
+async fn read_tail(pipe: Option<impl AsyncRead + Unpin>) -> Vec<u8> {
+    let mut tail = Vec::with_capacity(2 * STDERR_TAIL);
+    let Some(mut pipe) = pipe else { return tail };
+    // On a read error, keep the bytes read so far.
+    while pipe.read_buf(&mut tail).await.is_ok_and(|length| length > 0) {
+        tail.drain(..tail.len().saturating_sub(STDERR_TAIL));
+    }
+    tail
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(30);
+
+    fn shell(script: &str) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-c", script]);
+        command
+    }
+
+    async fn run_script(script: &str, input: &[u8]) -> Result<String, String> {
+        let output = run(shell(script), input, TIMEOUT, 100).await.map_err(|failure| failure.to_string())?;
+        Ok(String::from_utf8(output).unwrap())
+    }
+
+    /// Returns true if the process has exited, whether or not it has been reaped.
+    fn has_exited(pid: &str) -> bool {
+        std::fs::read_to_string(format!("/proc/{pid}/stat")).ok().is_none_or(|stat| stat.contains(") Z "))
+    }
+
+    #[tokio::test]
+    async fn long_stderr_does_not_fail_the_program_and_its_last_line_is_reported() {
+        assert_eq!(run_script("seq 50000 >&2; echo done", b"").await.unwrap(), "done\n");
+        assert_eq!(run_script("seq 50000 >&2; exit 3", b"").await.unwrap_err(), "exit status: 3: 50000");
+    }
+
+    #[tokio::test]
+    async fn endless_stderr_ends_in_a_timeout() {
+        let result = run(shell("yes >&2"), b"", Duration::from_millis(200), 100).await;
+        assert!(matches!(result, Err(Failure::Late(_))), "{result:?}");
+    }
+
+    #[tokio::test]
+    async fn output_is_read_while_input_is_written() {
+        assert_eq!(run_script("cat >&2; echo done", &vec![b'x'; 1 << 20]).await.unwrap(), "done\n");
+    }
+
+    #[tokio::test]
+    async fn a_program_that_closes_its_output_runs_to_its_end() {
+        assert_eq!(run_script("exec >&- 2>&-; sleep 0.1; exit 4", b"").await.unwrap_err(), "exit status: 4");
+    }
+
+    #[tokio::test]
+    async fn background_processes_are_killed_after_a_successful_exit() {
+        let pid = run_script("sleep 60 >/dev/null 2>&1 & echo $!", b"").await.unwrap();
+        let killed = async {
+            while !has_exited(pid.trim()) {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(TIMEOUT, killed).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_group_id_is_used_only_while_it_is_reserved() {
+        let mut group = Group { child: shell("exit 7").process_group(0).spawn().unwrap() };
+        group.exited().await.unwrap();
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", group.id().unwrap())).unwrap();
+        assert!(stat.contains(") Z "), "the child is not a zombie: {stat}");
+        assert_eq!(group.wait().await.unwrap().code(), Some(7));
+        assert_eq!(group.id(), None);
+    }
 }
