@@ -1,6 +1,8 @@
 //! Detects environment variables that have the agent's prefix but match no flag. They cause a warning, or an error if
 //! they look like a typo that would leave the agent unprotected.
 
+use strsim::levenshtein;
+
 use super::{
     error::ConfigError,
     flag::{Flag, variable},
@@ -18,8 +20,8 @@ pub(super) fn check(variables: &[String], options: &Options) -> Result<(), Confi
     let critical: Vec<_> = flags.filter(|flag| is_unsafe_to_miss(flag, options)).map(variable).collect();
     // `CLUSTER_IP` is a common name in Kubernetes, and not a typo of `CLUSTER_ID`.
     let slips = unknown(variables).filter(|name| !name.ends_with("_IP"));
-    let slips =
-        slips.filter_map(|name| Some((name, critical.iter().find(|known| distance(name, known) <= SLIP)?)));
+    let slips = slips
+        .filter_map(|name| Some((name, critical.iter().find(|known| levenshtein(name, known) <= SLIP)?)));
     let slips: Vec<_> = slips.map(|(name, known)| format!("{name} (did you mean `{known}`?)")).collect();
     if slips.is_empty() { Ok(()) } else { Err(ConfigError::UnknownVariables(slips.join(", "))) }
 }
@@ -42,7 +44,7 @@ fn is_unsafe_to_miss(flag: &str, options: &Options) -> bool {
 /// Returns the known variable that `name` may be a typo of.
 pub(super) fn similar(name: &str) -> Option<String> {
     let name = name.to_uppercase().replace('-', "_");
-    let distances = known().into_iter().map(|known| (distance(&name, &known), known));
+    let distances = known().into_iter().map(|known| (levenshtein(&name, &known), known));
     distances.min().filter(|(distance, _)| *distance <= SLIP).map(|(_, known)| known)
 }
 
@@ -55,21 +57,6 @@ pub(super) fn unknown(variables: &[String]) -> impl Iterator<Item = &str> {
         rest.is_some_and(|rest| !known.iter().any(|known| known == name) && !is_service_link(rest))
     };
     variables.iter().map(String::as_str).filter(is_unknown)
-}
-
-/// Returns the Levenshtein distance between two strings.
-fn distance(word: &str, known: &str) -> usize {
-    let (word, known): (Vec<_>, Vec<_>) = (word.chars().collect(), known.chars().collect());
-    let mut row: Vec<usize> = (0..=known.len()).collect();
-    for (at, letter) in word.iter().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], at + 1);
-        for (column, other) in known.iter().enumerate() {
-            let changed = diagonal + usize::from(letter != other);
-            diagonal = row[column + 1];
-            row[column + 1] = changed.min(diagonal + 1).min(row[column] + 1);
-        }
-    }
-    row[known.len()]
 }
 
 fn known() -> Vec<String> {
