@@ -1,6 +1,7 @@
 //! Defines the request and response bodies of the HTTP API, shared by the HTTP server and the CLI client.
 
 pub mod configuration;
+pub(crate) mod diagnosis;
 mod discovery;
 pub(crate) mod former_id;
 pub mod founding;
@@ -8,6 +9,7 @@ pub mod keys;
 pub mod notices;
 pub mod reachability;
 pub mod rtt;
+pub(crate) mod status;
 mod time;
 pub mod voters;
 pub mod words;

@@ -35,6 +35,7 @@ pub mod rtt;
 mod sentence;
 pub mod settings;
 pub mod show;
+mod status;
 mod table;
 mod verify;
 mod view;
@@ -42,12 +43,15 @@ pub mod voters;
 pub mod wait;
 mod waiting;
 
-use clap::{Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use std::ffi::OsString;
 
+use clap::{ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+
+use self::status::StatusArgs;
 pub use self::{
     client::ClientError,
     error::{CliError, DemoError, KeyFault, ProofFault},
-    output::{Outcome, Output},
+    output::{Completion, Outcome, Output},
 };
 use crate::config::Options;
 pub use crate::servers::launch::{error::ExecError, template::TemplateError};
@@ -61,8 +65,8 @@ pub use crate::servers::launch::{error::ExecError, template::TemplateError};
     after_help = "Every flag has an environment variable (CHRONIK_AGENT_ and its name in capitals, with _ for -) and a \
                   key of the same name in the --config file. Flags override the environment, which overrides the \
                   file.\n\n\
-                  Exit codes: 0 done, 1 failed, 2 nothing matched, 3 timed out, 4 a provider failed, 64 invalid usage \
-                  or configuration."
+                  Exit codes: 0 done, 1 failed, 2 nothing matched, 3 timed out, 4 a provider failed, 5 degraded, \
+                  64 invalid usage or configuration."
 )]
 pub struct Cli {
     /// The subcommand to run instead of the agent.
@@ -110,7 +114,7 @@ pub enum Command {
     Info(show::ShowArgs),
     /// Wait until a condition is met
     ///
-    /// Prints the response that met the condition. Exits with code 3 on timeout.
+    /// Prints a summary on a terminal, and otherwise the response that met the condition. Exits with code 3 on timeout.
     Wait(wait::WaitArgs),
     /// Wait for the bootstrap decision, then start the server
     ///
@@ -163,7 +167,46 @@ pub enum Command {
     Man(generate::ManArgs),
 }
 
+/// A parsed command line. Unlike [`Cli`], it covers every subcommand.
+#[derive(Debug)]
+pub enum Invocation {
+    /// Run the agent with these flags.
+    Agent(Box<Options>),
+    /// Run a subcommand.
+    Command(AnyCommand),
+}
+
+/// Any subcommand. [`Command`] is public and exhaustive, so new subcommands are added here.
+#[derive(Debug)]
+pub struct AnyCommand(CommandKind);
+
+#[derive(Debug)]
+enum CommandKind {
+    Status(StatusArgs),
+    Other(Box<Command>),
+}
+
+/// Returns the definition of the whole command line.
+fn program() -> clap::Command {
+    Cli::command().subcommand(StatusArgs::augment_args(clap::Command::new("status")))
+}
+
+fn parse(program: clap::Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
+    let program = arguments::with_expanded_paths(help::grouped(program));
+    program.try_get_matches_from(words).map_err(arguments::with_equivalent)
+}
+
 impl Cli {
+    /// Parses this process's command line, accepting only the subcommands in [`Command`]. See [`Invocation::read`].
+    ///
+    /// # Errors
+    /// Fails on invalid usage. clap also returns the output of `--help` and `--version` as errors.
+    pub fn read() -> Result<Self, clap::Error> {
+        Self::from_arg_matches(&parse(Self::command(), arguments::with_double_dashes(std::env::args_os()))?)
+    }
+}
+
+impl Invocation {
     /// Parses this process's command line.
     ///
     /// # Errors
@@ -176,10 +219,34 @@ impl Cli {
             && let Ok(matches) =
                 Options::augment_args(clap::Command::new("agent")).try_get_matches_from(&words)
         {
-            return Ok(Self { command: None, options: Options::from_arg_matches(&matches)? });
+            return Ok(Self::Agent(Options::from_arg_matches(&matches)?.into()));
         }
-        let program = arguments::with_expanded_paths(help::grouped(Self::command()));
-        Self::from_arg_matches(&program.try_get_matches_from(words).map_err(arguments::with_equivalent)?)
+        let matches = parse(program(), words)?;
+        let command = match matches.subcommand() {
+            None => return Ok(Self::Agent(Options::from_arg_matches(&matches)?.into())),
+            Some(("status", matches)) => CommandKind::Status(StatusArgs::from_arg_matches(matches)?),
+            Some(_) => CommandKind::Other(Command::from_arg_matches(&matches)?.into()),
+        };
+        Ok(Self::Command(AnyCommand(command)))
+    }
+}
+
+impl AnyCommand {
+    /// Runs the subcommand. `interrupt` completes when the user asks a long-running command to stop.
+    ///
+    /// # Errors
+    /// Fails if the agent cannot be queried or the output cannot be written.
+    pub async fn run(
+        self,
+        output: &mut Output<'_>,
+        interrupt: impl Future<Output = ()>,
+    ) -> Result<Completion, CliError> {
+        match self.0 {
+            CommandKind::Status(args) => status::run(&args, output).await,
+            CommandKind::Other(command) => {
+                Ok(Completion { outcome: command.run(output, interrupt).await?, degraded: false })
+            }
+        }
     }
 }
 
@@ -217,8 +284,8 @@ impl Command {
             Self::Keygen => keygen::run(output),
             Self::Keys(args) => keys::run(args, output).await,
             Self::Debug(args) => debug::run(args, output).await,
-            Self::Completions(args) => generate::completions(&args, Cli::command(), output),
-            Self::Man(args) => generate::man(args, Cli::command(), output),
+            Self::Completions(args) => generate::completions(&args, program(), output),
+            Self::Man(args) => generate::man(args, program(), output),
         }
     }
 }

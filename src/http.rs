@@ -36,6 +36,7 @@ mod sample;
 mod server;
 mod settings;
 mod state;
+mod status;
 mod stopping;
 mod token_check;
 mod ui;

@@ -8,7 +8,7 @@ use std::{
 
 use chronik_agent::{
     advertise, agent,
-    cli::{Cli, CliError, Command, ExecError, Outcome, Output, plan::plan},
+    cli::{AnyCommand, CliError, ExecError, Invocation, Outcome, Output, plan::plan},
     config::{Config, DEFAULT_GOSSIP_PORT, Host, LogFormat, Options, sources::Sources},
     key_file, log,
     rehearsal::{self, obstacles},
@@ -26,8 +26,8 @@ const USAGE: u8 = 64;
 const LINE_MAX: usize = 4000;
 
 fn main() -> ExitCode {
-    let cli = match Cli::read() {
-        Ok(cli) => cli,
+    let invocation = match Invocation::read() {
+        Ok(invocation) => invocation,
         Err(error) if error.use_stderr() && error.to_string().len() > LINE_MAX => return fail(&error, USAGE),
         Err(error) => {
             // If standard output or error is closed, there is nothing left to do.
@@ -35,9 +35,9 @@ fn main() -> ExitCode {
             return if error.use_stderr() { USAGE.into() } else { ExitCode::SUCCESS };
         }
     };
-    match cli.command {
-        Some(command) => run_command(command),
-        None => run_agent(cli.options),
+    match invocation {
+        Invocation::Command(command) => run_command(command),
+        Invocation::Agent(options) => run_agent(*options),
     }
 }
 
@@ -127,7 +127,7 @@ fn print_plan(config: &Config) -> ExitCode {
 /// Runs a subcommand. Never inlined: the futures of all subcommands take 40 kB of stack, which a running agent's main
 /// thread would otherwise hold permanently.
 #[inline(never)]
-fn run_command(command: Command) -> ExitCode {
+fn run_command(command: AnyCommand) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return fail(&format_args!("cannot start the runtime: {error}"), 1),
@@ -138,7 +138,9 @@ fn run_command(command: Command) -> ExitCode {
     let done = runtime.block_on(command.run(&mut output, interrupted()));
     // Do not wait for blocking DNS lookups or disk I/O, which cannot be cancelled.
     runtime.shutdown_background();
-    match done {
+    let degraded = done.as_ref().is_ok_and(|done| done.degraded);
+    match done.map(|done| done.outcome) {
+        Ok(Outcome::Done) if degraded => 5.into(),
         Ok(Outcome::Done) => ExitCode::SUCCESS,
         Ok(Outcome::Failed) => ExitCode::FAILURE,
         Ok(Outcome::NothingMatched) => 2.into(),

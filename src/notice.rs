@@ -127,6 +127,16 @@ pub(crate) const VOTER_FAILED: NoticeRow =
 /// Notice that voters are unavailable although their agents are all alive.
 pub(crate) const VOTER_SILENT: NoticeRow =
     row(EventName::VoterFailed, Level::WARN, VOTES_MISSING, START_SERVERS);
+/// Notice that a voter's server has lost its data.
+pub(crate) const VOTER_DATA_LOST: NoticeRow =
+    row(EventName::VoterFailed, Level::WARN, "the server of {names} has lost its data", "{fix}");
+/// Notice that quorum is lost, and that a missing voter cannot be restarted because its data is lost.
+pub(crate) const QUORUM_DATA_LOST: NoticeRow = row(
+    EventName::QuorumLost,
+    Level::ERROR,
+    MAJORITY_MISSING,
+    "a voter has lost its data, so run `chronik-agent status` and follow its advice",
+);
 /// Notice that quorum is lost.
 pub(crate) const QUORUM_LOST: NoticeRow =
     row(EventName::QuorumLost, Level::ERROR, MAJORITY_MISSING, START_AGENTS);
@@ -174,11 +184,13 @@ pub(crate) const PROVIDER_BACK: NoticeRow =
 pub const NOTICES: &[NoticeRow] = &[
     QUORUM_LOST,
     QUORUM_SILENT,
+    QUORUM_DATA_LOST,
     QUORUM_UNSEEN,
     QUORUM_UNKNOWN,
     QUORUM_BACK,
     VOTER_FAILED,
     VOTER_SILENT,
+    VOTER_DATA_LOST,
     CONFLICT,
     PROVIDER_FAILED,
     PROVIDER_BACK,

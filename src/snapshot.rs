@@ -2,7 +2,7 @@
 //! library callers and the retry-join loop read it instead of querying the event loop.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant, SystemTime},
@@ -11,7 +11,7 @@ use std::{
 use chronik_providers::Instance;
 
 use crate::{
-    bootstrap::Status,
+    bootstrap::{Attestation, Status},
     budget::Use,
     membership::{Member, Membership},
     node::{ClusterName, Epoch, NodeId},
@@ -26,6 +26,35 @@ pub use crate::{counters::Counters, wire::Secrecy};
 /// The agent version of each member that reports one. Published separately from [`Snapshot`], a public struct that
 /// cannot gain fields.
 pub(crate) type Versions = BTreeMap<NodeId, Arc<str>>;
+
+/// The voters whose agents have confirmed that their server lost its data. Published separately, like [`Versions`].
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LostVoters {
+    pub(crate) confirmed: BTreeSet<NodeId>,
+}
+
+impl LostVoters {
+    /// Returns the voters of an established cluster whose servers have no data, according to gossip.
+    pub(crate) fn candidates(snapshot: &Snapshot) -> BTreeSet<NodeId> {
+        let Some(cluster) = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.established) else {
+            return BTreeSet::new();
+        };
+        let is_candidate = |member: &&Member| {
+            member.founding.attestation == Attestation::Blank
+                && cluster.voters.iter().any(|voter| voter.is(member.id, &member.endpoints))
+        };
+        snapshot.membership.members.values().filter(is_candidate).map(|member| member.id).collect()
+    }
+
+    /// Returns the confirmed voters that are still without data in `snapshot`.
+    pub(crate) fn voters(&self, snapshot: &Snapshot) -> BTreeSet<NodeId> {
+        if self.confirmed.is_empty() {
+            BTreeSet::new()
+        } else {
+            &self.confirmed & &Self::candidates(snapshot)
+        }
+    }
+}
 
 /// The state of the agent at one moment.
 #[derive(Debug)]

@@ -110,7 +110,7 @@ fn check_prints_the_whole_plan() {
                     advertised  127.0.0.1:0 (the address that --bind names)\n\
                     http        http://[::1]:1, unix:/a\nhttp token  none: any user on this host can make changes\nstate       /state\n\
                     encryption  none: any host that can reach the gossip port can join\nprofile     lan\n\
-                    founding    once 3 servers are present\nendpoints   raft=:5001\ntags        none\n\
+                    bootstrap   once 3 servers are present\nendpoints   raft=:5001\ntags        none\n\
                     seeds       provider=static addrs=127.0.0.2:7946,127.0.0.3:9\n";
     assert_eq!((code, plan.as_str()), (0, expected));
 }
@@ -131,7 +131,7 @@ fn check_says_that_joining_overrules_the_count() {
         ];
         let Ended { code, out: plan, error } = run(own.iter().chain(flags));
         assert_eq!((code, error.as_str()), (0, ""));
-        plan.lines().find_map(|line| line.strip_prefix("founding    ")).unwrap().to_owned()
+        plan.lines().find_map(|line| line.strip_prefix("bootstrap   ")).unwrap().to_owned()
     };
     let overruled = "regardless of --bootstrap-expect 3";
     assert_eq!(
@@ -239,7 +239,7 @@ fn the_exit_code_of_quorum_says_whether_there_is_one() {
         "{out}"
     );
     let ways = || match run(["reachability", &first.at()]) {
-        ended if ended.out.starts_with("Each of 3 agents reaches all others by UDP and TCP.\n") => {
+        ended if ended.out.starts_with("All 3 agents can reach each other over UDP and TCP.\n") => {
             Ok(ended.code)
         }
         ended => Err(ended.out),

@@ -78,6 +78,7 @@ mod service_manager;
 mod share;
 mod siege;
 mod sim;
+mod status;
 mod strangers;
 mod tidy;
 mod token;

@@ -151,6 +151,21 @@ fn rows() -> Vec<(&'static str, Row)> {
         ),
         ("or report it with PUT /v1/server", Test("test_reverted_agent_asks_its_server_to_report")),
         ("not done within {} s: check with", Shows),
+        (
+            "run `chronik-agent voters replace {name}` on {host}",
+            Test("every_agent_shows_a_lost_disk_and_the_same_fix"),
+        ),
+        ("`chronik-agent voters recover --keep {name} --i-will-lose-data`", recovered()),
+        ("start a new one and run `chronik-agent voters replace {name}`", replaced()),
+        ("start it through `chronik-agent exec` on {name}", Test("the_tutorial_goes_as_it_says")),
+        (
+            "`chronik-agent bootstrap resolve --keep {id}`",
+            Test("status_names_both_clusters_of_a_split_brain"),
+        ),
+        ("`chronik-agent forget {first}`", Test("status_without_servers_reports_failed_members")),
+        ("`chronik-agent join {seed}` shows why", Shows),
+        ("so run `chronik-agent status` and follow its advice", Shows),
+        ("it is too old for this command", Shows),
     ]
 }
 

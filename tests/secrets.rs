@@ -34,7 +34,8 @@ const SECRETS: [(&str, &str); 8] = [
     ("a session token in a file", FILE_SESSION),
 ];
 
-const PATHS: [&str; 14] = [
+const PATHS: [&str; 15] = [
+    "/v1/status",
     "/v1/members",
     "/v1/rtt?to=box",
     "/v1/self",

@@ -28,6 +28,9 @@ pub struct VotersResponse {
     /// A description of a replica that is missing or behind; null if replication is complete.
     #[serde(default)]
     pub replication_pending: Option<String>,
+    /// The voters whose servers have lost their data, keyed by name, each with the fix.
+    #[serde(default)]
+    pub data_lost: BTreeMap<String, String>,
 }
 
 /// The member list in `GET /v1/voters`.

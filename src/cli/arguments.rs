@@ -71,10 +71,8 @@ pub(super) fn with_equivalent(mut error: clap::Error) -> clap::Error {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
-    use crate::cli::Cli;
+    use crate::cli::program;
 
     #[test]
     fn only_long_flags_before_the_command_are_rewritten() {
@@ -85,7 +83,7 @@ mod tests {
 
     #[test]
     fn no_command_has_short_flags_or_values_that_begin_with_a_dash() {
-        let mut commands = vec![Cli::command()];
+        let mut commands = vec![program()];
         while let Some(command) = commands.pop() {
             for arg in command.get_arguments() {
                 assert!(arg.get_short().is_none() && !arg.is_allow_hyphen_values_set(), "{}", arg.get_id());

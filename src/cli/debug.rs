@@ -15,7 +15,8 @@ use super::{
 };
 
 /// The API paths whose responses go into a bundle. Secrets are masked or absent in all of them.
-const PATHS: [&str; 12] = [
+const PATHS: [&str; 13] = [
+    "/v1/status",
     "/v1/self",
     "/v1/info",
     "/v1/config",

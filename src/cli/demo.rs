@@ -145,9 +145,9 @@ async fn rows(nodes: &mut [Node]) -> Vec<Row> {
         rows.push(Row {
             name: node.name.clone(),
             process: match (ended, &view) {
-                (Some(ended), _) => format!("ended, {ended}"),
+                (Some(ended), _) => format!("exited, {ended}"),
                 (None, Some(_)) => "running".to_owned(),
-                (None, None) => "silent".to_owned(),
+                (None, None) => "unresponsive".to_owned(),
             },
             sees: view.as_ref().map_or_else(unknown, |view| sees(&view.members)),
             quorum: view.as_ref().map_or_else(unknown, |view| quorum(&view.quorum)),
@@ -176,14 +176,13 @@ fn server(view: &View) -> String {
     match &view.myself.driver {
         Some(driver) if driver.answers => {
             let leads = driver.leader.as_ref().is_some_and(|leader| leader.id == Some(view.myself.id));
-            let kind = driver.server.split('=').next().unwrap_or_default();
-            format!("{kind} {}", if leads { "leads" } else { "runs" })
+            if leads { "up (leader)" } else { "up" }.to_owned()
         }
         _ => match view.bootstrap.decision {
-            DecisionName::Wait => "is to wait".to_owned(),
-            DecisionName::Bootstrap => "is to bootstrap".to_owned(),
-            DecisionName::Resume => "is to resume".to_owned(),
-            DecisionName::Join => "is to join".to_owned(),
+            DecisionName::Wait => "waiting".to_owned(),
+            DecisionName::Bootstrap => "ready to bootstrap".to_owned(),
+            DecisionName::Resume => "ready to resume".to_owned(),
+            DecisionName::Join => "ready to join".to_owned(),
             DecisionName::Conflict => "conflict".to_owned(),
         },
     }

@@ -56,7 +56,7 @@ impl Screen {
                 // Move the cursor up to the previous heading and clear everything below it.
                 write!(out, "\x1b[{}A\x1b[J", rows.len() + 1 + self.hints.len())?;
             }
-            let heading = ["NODE", "AGENT", "SEES", "QUORUM", "SERVER"].map(str::to_owned);
+            let heading = ["NODE", "AGENT", "MEMBERS", "QUORUM", "SERVER"].map(str::to_owned);
             let rows = rows.iter().map(cells);
             let rows: Vec<Vec<String>> = std::iter::once(heading.to_vec()).chain(rows).collect();
             // Disable line wrapping: a wrapped row would make the next redraw move up too few lines.
@@ -92,7 +92,7 @@ mod tests {
             process: "running".to_owned(),
             sees: sees.to_owned(),
             quorum: "no, 1 of 3".to_owned(),
-            server: "is to wait".to_owned(),
+            server: "waiting".to_owned(),
         }
     }
 
@@ -107,7 +107,7 @@ mod tests {
         screen.draw(&mut out, &[row("a", "1 alive"), row("b", "1 alive")]).unwrap();
         screen.draw(&mut out, &[row("a", "2 alive"), row("b", "1 alive")]).unwrap();
         let text = String::from_utf8(out).unwrap();
-        let (rest, end) = ("running; sees", "; quorum no, 1 of 3; server is to wait\n");
+        let (rest, end) = ("running; sees", "; quorum no, 1 of 3; server waiting\n");
         assert_eq!(
             text,
             format!("q ends all\na {rest} 1 alive{end}b {rest} 1 alive{end}a {rest} 2 alive{end}")

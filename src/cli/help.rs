@@ -9,6 +9,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     (
         "Inspect",
         &[
+            "status",
             "members",
             "quorum",
             "bootstrap",
@@ -40,6 +41,7 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
         "shows what the agent would do at startup, and any configuration \
         problems",
     ),
+    ("status", "status --watch", "shows the cluster's health and what to do, and again after each change"),
     ("members", "members --status failed", "lists failed members; exit code 2 if there are none"),
     (
         "members",
@@ -74,9 +76,10 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
 pub(super) const EXIT_CODES: &[(u8, &str)] = &[
     (0, "done"),
     (1, "failed"),
-    (2, "nothing matched; for `quorum`: there is no quorum"),
+    (2, "nothing matched; for `quorum` and `status`: there is no quorum"),
     (3, "timed out"),
     (4, "a provider failed"),
+    (5, "for `status`: the cluster is degraded"),
     (64, "invalid usage or configuration: the message names the flag, the value and the fix"),
 ];
 
@@ -94,8 +97,10 @@ pub(super) fn grouped(mut program: Command) -> Command {
             writeln!(text, "  {:<13} {about}", command.get_name()).expect(WRITING);
         }
     }
-    for (name, ..) in EXAMPLES.iter().filter(|(name, ..)| !name.is_empty()) {
-        program = program.mut_subcommand(name, |command| command.after_help(examples(name)));
+    for (name, ..) in EXAMPLES.iter() {
+        if program.find_subcommand(name).is_some() {
+            program = program.mut_subcommand(name, |command| command.after_help(examples(name)));
+        }
     }
     let template = "{about-with-newline}\n{usage-heading} {usage}\nCOMMANDS\n{all-args}{after-help}";
     program.mut_subcommands(|command| command.hide(true)).help_template(template.replace("COMMANDS", &text))
@@ -111,14 +116,12 @@ fn examples(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
-    use crate::cli::Cli;
+    use crate::cli;
 
     #[test]
     fn each_command_stands_in_one_group_and_each_example_can_be_typed() {
-        let program = Cli::command();
+        let program = cli::program();
         let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         grouped.sort_unstable();
         let mut there: Vec<&str> = program.get_subcommands().map(Command::get_name).collect();
@@ -129,7 +132,7 @@ mod tests {
             let (plain, quoted) = example.split_once('\'').unwrap_or((example, ""));
             let quoted = quoted.strip_suffix('\'');
             let words = ["chronik-agent"].into_iter().chain(plain.split_whitespace()).chain(quoted);
-            let parsed = Cli::command().try_get_matches_from(words);
+            let parsed = cli::program().try_get_matches_from(words);
             let parsed = parsed.unwrap_or_else(|error| panic!("{example}: {error}"));
             assert_eq!(parsed.subcommand_name().unwrap_or_default(), *name, "{example}");
         }

@@ -93,7 +93,7 @@ pub(super) async fn run(args: KeysArgs, output: &mut Output<'_>) -> Result<Outco
 }
 
 fn show(answer: &KeysAnswer, output: &mut Output<'_>) -> io::Result<()> {
-    let head = ["NAME", "ADDRESS", "SENDS", "UNDERSTANDS", "PROBLEM"].map(str::to_owned).to_vec();
+    let head = ["NAME", "ADDRESS", "PRIMARY", "INSTALLED", "PROBLEM"].map(str::to_owned).to_vec();
     let rows = answer.members.iter().map(|member| {
         let name = member.name.as_ref().map_or_else(|| member.id.to_string(), ToString::to_string);
         let sends = member.sends.clone().unwrap_or_default();

@@ -142,9 +142,9 @@ fn status(member: &api::Member) -> String {
     let is_active = matches!(member.status, MemberStatus::Alive | MemberStatus::Suspect);
     let troubles = [
         (member.degraded, ", degraded"),
-        (is_active && member.server == Some(ServerState::Silent), ", server silent"),
-        (is_active && member.reach == Some(Reach::Stream), ", no datagrams"),
-        (is_active && member.reach == Some(Reach::Others), ", not reached from here"),
+        (is_active && member.server == Some(ServerState::Silent), ", server down"),
+        (is_active && member.reach == Some(Reach::Stream), ", TCP only"),
+        (is_active && member.reach == Some(Reach::Others), ", reachable only indirectly"),
     ];
     let troubles = troubles.iter().filter(|(is_so, _)| *is_so).map(|(_, words)| *words);
     member.status.to_string() + &troubles.collect::<String>()

@@ -21,6 +21,16 @@ pub enum Outcome {
     Stopped,
 }
 
+/// The result of any command, including those whose exit codes [`Outcome`] cannot express.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Completion {
+    /// The command's outcome.
+    pub outcome: Outcome,
+    /// True if the command succeeded and found that the cluster is degraded.
+    pub degraded: bool,
+}
+
 /// The streams that a command writes to.
 pub struct Output<'a> {
     /// Standard output, for results.

@@ -29,7 +29,7 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
         ("state", config.state_dir.display().to_string()),
         ("encryption", encryption(config)),
         ("profile", config.profile.word().to_owned()),
-        ("founding", founding(config)),
+        ("bootstrap", founding(config)),
         ("endpoints", list(config.endpoints.iter().map(ToString::to_string).collect())),
         ("tags", list(tags.collect())),
     ];

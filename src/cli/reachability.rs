@@ -39,13 +39,13 @@ pub(super) async fn run(args: &ReachabilityArgs, output: &mut Output<'_>) -> Res
         return Ok(outcome);
     }
     if troubles.is_empty() {
-        writeln!(output.out, "Each of {} agents reaches all others by UDP and TCP.", from.len())?;
+        writeln!(output.out, "All {} agents can reach each other over UDP and TCP.", from.len())?;
     }
     for trouble in troubles {
         writeln!(output.out, "{trouble}")?;
     }
     if left_out > 0 {
-        writeln!(output.out, "{left_out} more agents were not asked.")?;
+        writeln!(output.out, "{left_out} more agents were not queried.")?;
     }
     if from.len() <= MOST {
         let heading =
@@ -71,9 +71,9 @@ fn cell(from: &Origin, to: &Origin) -> String {
             rtt_s.map_or_else(|| "udp".to_owned(), |rtt| format!("{:.1} ms", rtt * 1e3))
         }
         Some(Target { by: Some(Transport::Tcp), .. }) => "tcp only".to_owned(),
-        Some(Target { by: Some(Transport::Others), .. }) => "by others".to_owned(),
-        Some(Target { by: None, .. }) => "not yet".to_owned(),
-        None => "NO".to_owned(),
+        Some(Target { by: Some(Transport::Others), .. }) => "indirect".to_owned(),
+        Some(Target { by: None, .. }) => "not probed".to_owned(),
+        None => "unreachable".to_owned(),
     }
 }
 
@@ -82,7 +82,7 @@ fn troubles(agents: &[Origin]) -> Vec<String> {
     let mut troubles = Vec::new();
     for from in agents {
         if !from.answers {
-            troubles.push(format!("{} does not answer over TCP.", from.name));
+            troubles.push(format!("{} does not respond over TCP.", from.name));
             continue;
         }
         for to in agents.iter().filter(|to| to.id != from.id) {
@@ -96,7 +96,7 @@ fn troubles(agents: &[Origin]) -> Vec<String> {
                     "{name} reaches {other} only through other agents: open the port for UDP and TCP in both \
                      directions."
                 )),
-                None => Some(format!("{name} does not see {other}.")),
+                None => Some(format!("{name} cannot reach {other}.")),
                 Some(Some(Transport::Udp) | None) => None,
             });
             let bytes = way.and_then(|way| way.datagram_bytes);

@@ -6,12 +6,14 @@ use clap::Args;
 
 use super::{
     at::At,
+    client::{Answer, Client, ClientError},
     condition::{Asker, Condition, Waited},
     error::CliError,
     output::{Format, Outcome, Output},
-    table,
+    sentence, table,
     waiting::Waiting,
 };
+use crate::{api, shown::shown};
 
 /// The flags of `wait`.
 #[derive(Debug, Args)]
@@ -38,9 +40,9 @@ pub struct WaitArgs {
     /// How long to wait, including the time for the agent to start
     #[arg(long, default_value = "60s", value_name = "DURATION", value_parser = humantime::parse_duration)]
     timeout: Duration,
-    /// Output format
-    #[arg(long, value_enum, default_value = "json")]
-    format: Format,
+    /// Output format [default: a summary on a terminal, otherwise json]
+    #[arg(long, value_enum)]
+    format: Option<Format>,
 }
 
 pub(super) async fn run(args: &WaitArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
@@ -58,8 +60,34 @@ pub(super) async fn run(args: &WaitArgs, output: &mut Output<'_>) -> Result<Outc
         Err(error) => return Err(error.into()),
     };
     match args.format {
-        Format::Json => output.out.write_all(&answer.body)?,
-        Format::Table => table::outline(waiting.output, &client.read(args.what.path(), &answer)?)?,
+        None if waiting.output.terminal => {
+            writeln!(output.out, "{}", shown(&summary(args.what, &client, &answer)?))?
+        }
+        None | Some(Format::Json) => output.out.write_all(&answer.body)?,
+        Some(Format::Table) => table::outline(waiting.output, &client.read(args.what.path(), &answer)?)?,
     }
     Ok(Outcome::Done)
+}
+
+/// Summarises the response that met `condition` in one line.
+fn summary(condition: Condition, client: &Client, answer: &Answer) -> Result<String, ClientError> {
+    let path = condition.path();
+    Ok(match condition {
+        Condition::Joined => {
+            let myself: api::Myself = client.read(path, answer)?;
+            format!("{} has joined gossip cluster {}.", myself.name, myself.cluster)
+        }
+        Condition::Members(_) => sentence::members(&client.read::<api::Members>(path, answer)?.members),
+        Condition::Quorum => sentence::quorum(&client.read(path, answer)?),
+        Condition::Bootstrap => sentence::bootstrap(&client.read(path, answer)?),
+        Condition::Established | Condition::Vote => {
+            let bootstrap: api::founding::Bootstrap = client.read(path, answer)?;
+            let cluster = bootstrap.cluster_id.map(|id| id.to_string()).unwrap_or_default();
+            if condition == Condition::Vote {
+                format!("The local server is a voter in cluster {cluster}.")
+            } else {
+                format!("Cluster {cluster} has formed.")
+            }
+        }
+    })
 }

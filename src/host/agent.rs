@@ -49,7 +49,7 @@ use crate::{
     machine::Machine,
     node::{Endpoints, Epoch},
     reactions,
-    reporter::{Reporter, Wished},
+    reporter::{Reporter, Wished, data_loss},
     retry_join::Source,
     servers::Driver,
     service_manager::ServiceManager,
@@ -218,6 +218,7 @@ impl Agent {
         let mut handle = Handle::new(snapshots, commands);
         handle.server_health = core.server_health();
         handle.versions = core.versions();
+        handle.data_loss = core.data_loss();
         Ok(Self {
             configuration,
             core: Box::new(core),
@@ -282,12 +283,14 @@ impl Agent {
             reacting.await;
             Task::Other("reactions")
         });
-        if let Some(reporter) = reporter {
-            tasks.spawn(async move {
-                reporter.run().await;
-                Task::Other("server")
-            });
-        }
+        let handle = self.handle.clone();
+        tasks.spawn(async move {
+            match reporter {
+                Some(reporter) => reporter.run().await,
+                None => data_loss::watch(handle).await.unwrap_or_default(),
+            }
+            Task::Other("server")
+        });
         if let Some((path, keyring)) = followed {
             let (handle, changes) = (self.handle.clone(), self.changed_keys);
             tasks.spawn(async move {

@@ -16,7 +16,7 @@ use crate::{
     },
     node::{NodeId, PersonName},
     servers::{Seen, ServerHealth},
-    snapshot::{Snapshot, Versions},
+    snapshot::{LostVoters, Snapshot, Versions},
     wire::{KeyChange, Keyring, MemberKeys},
 };
 
@@ -186,12 +186,19 @@ pub struct Handle {
     pub(crate) server_health: watch::Sender<ServerHealth>,
     /// The members' agent versions, updated before each snapshot in which the membership changed.
     pub(crate) versions: watch::Sender<Arc<Versions>>,
+    pub(crate) data_loss: watch::Sender<LostVoters>,
 }
 
 impl Handle {
     /// Creates a handle from an agent's snapshot and command channels.
     pub fn new(snapshots: watch::Receiver<Arc<Snapshot>>, commands: mpsc::Sender<Command>) -> Self {
-        Self { snapshots, commands, server_health: Default::default(), versions: Default::default() }
+        Self {
+            snapshots,
+            commands,
+            server_health: Default::default(),
+            versions: Default::default(),
+            data_loss: Default::default(),
+        }
     }
 
     /// Returns the latest snapshot.

@@ -4,6 +4,7 @@
 mod admitting;
 mod changing;
 mod complaint;
+pub(crate) mod data_loss;
 mod list;
 mod newcomers;
 mod refusals;
@@ -115,7 +116,7 @@ impl Reporter {
         if self.handle.see(self.seen.clone(), false, None).await.is_err() {
             return;
         }
-        while self.look().await.is_ok() {
+        while self.look().await.is_ok() && data_loss::check(&self.handle).await.is_ok() {
             let pause = if self.changing.is_under_way { WHILE_CHANGING } else { EVERY };
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
@@ -142,6 +143,7 @@ impl Reporter {
     async fn look(&mut self) -> Result<(), Stopped> {
         let asked = self.ask().await;
         let snapshot = self.handle.snapshot();
+        let has_lost_data = self.handle.data_loss.borrow().voters(&snapshot).contains(&snapshot.about.id);
         match asked {
             Ok(answer) => match self.verifier(&answer, &snapshot).rejection() {
                 Some((state, trouble)) => self.fail(state, trouble, true).await,
@@ -151,6 +153,12 @@ impl Reporter {
                 let trouble =
                     format!("{} at {error}; until then its state is unknown", self.driver.kind().word());
                 self.fail(LocalServerState::Unknown, trouble, true).await
+            }
+            Err(error) if matches!(error.fault, Fault::Unreachable(_)) && has_lost_data => {
+                // The usual advice, to start the server, would be wrong. A notice has logged the fix.
+                let trouble =
+                    format!("{} is not running, because its data is lost", self.driver.kind().word());
+                self.fail(LocalServerState::Down, trouble, false).await
             }
             Err(error) => {
                 // An unreachable server is normal before its first start and during a restart, so do not warn.

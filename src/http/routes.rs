@@ -22,7 +22,7 @@ use super::{
     problem::Problem,
     quorum, reachability, rtt,
     state::Api,
-    ui, voters,
+    status, ui, voters,
 };
 use crate::api;
 
@@ -181,7 +181,12 @@ fn keyring() -> Vec<Route> {
 
 /// Returns all routes, in the order used by docs/reference/api.md and by the error for an unknown path.
 fn routes() -> Vec<Route> {
-    let mut routes = members();
+    let mut routes = vec![
+        get("/v1/status", "the cluster's health, its voters, and each problem with its fix", status::get)
+            .answers::<api::status::ClusterStatus>()
+            .polls(),
+    ];
+    routes.extend(members());
     routes.extend(voters());
     routes.extend(vec![
         put(

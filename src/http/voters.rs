@@ -19,6 +19,7 @@ use super::{
     problem::Problem,
     query::Query,
     state::Api,
+    status::status,
 };
 use crate::{
     api::voters::{
@@ -45,8 +46,9 @@ fn index(snapshot: &Snapshot) -> u64 {
 pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
     let query = Query::of(&uri, &[])?;
     let snapshot = api.snapshot(&query, index).await?;
-    let body = json(&voters(&api, &snapshot)?);
-    Ok(Answer::new(&snapshot, index(&snapshot), body).to_client(&headers))
+    let voters = voters(&api, &snapshot)?;
+    let answer = Answer::new(&snapshot, index(&snapshot), json(&voters));
+    Ok(answer.tagged(&voters.data_lost.len().to_string()).to_client(&headers))
 }
 
 pub(super) async fn add(State(api): State<Api>, headers: HeaderMap, body: Body) -> Result<Response, Problem> {
@@ -223,7 +225,9 @@ fn voters(api: &Api, snapshot: &Snapshot) -> Result<VotersResponse, Problem> {
         waits: waits.collect(),
     };
     let ServerHealth { state, unknown, replication_pending } = api.handle.server_health.borrow().clone();
+    let data_lost = status(api, snapshot).problems.into_iter().filter(|problem| problem.code == "data_lost");
     Ok(VotersResponse {
+        data_lost: data_lost.filter_map(|problem| problem.node.zip(problem.fix)).collect(),
         voters,
         state: Some(state),
         troubles: seen.troubles.clone(),

@@ -291,6 +291,33 @@ fn a_joiner_that_waits_for_a_voter_that_is_down_replaces_it_by_the_command_of_th
 }
 
 #[test]
+fn every_agent_shows_a_lost_disk_and_the_same_fix() {
+    let (_site, mut pairs) = Site::found(true, &[]);
+    pairs[2].kill_server();
+    let down = wait_until(&pairs[0].agent, "/v1/status", |status| status["voters"][2]["server"] == "down");
+    assert_eq!(down["problems"][0]["code"], "server_down", "a crash is not data loss");
+    fs::remove_dir_all(pairs[2].data()).unwrap();
+    pairs[2].exec_with(&[]);
+    let (cause, fix) = ("the server of c has lost its data", "run `chronik-agent voters replace c` on a");
+    let line = format!("{cause}: {fix}");
+    for Pair { agent, .. } in &pairs {
+        let status = wait_until(agent, "/v1/status", |status| status["voters"][2]["server"] == "data_lost");
+        assert_eq!(
+            (&status["problems"][0]["message"], &status["problems"][0]["fix"]),
+            (&cause.into(), &fix.into())
+        );
+        assert_eq!(run(["status", &agent.at()]).code, 5);
+        let voters = run(["voters", &agent.at()]);
+        assert!(voters.error.contains(&line), "{voters:?}");
+        within(PATIENCE, || if agent.log().contains(&line) { Ok(()) } else { Err(agent.log()) });
+    }
+    carry_out(&pairs[0], fix, "c");
+    for pair in &pairs {
+        wait_until(&pair.agent, "/v1/status", |status| status["health"] == "healthy");
+    }
+}
+
+#[test]
 fn who_leaves_for_good_is_no_member_when_it_stops_and_never_the_last() {
     let (_site, mut pairs) = Site::found(true, &[]);
     let healthy = |pair: &Pair| run(["health", "--for", "vote", &pair.agent.at()]).code;

@@ -90,7 +90,7 @@ fn a_firewall_that_lets_nothing_out_is_named() {
     };
     reached(1, "first reaches second only over TCP: open the port for UDP in both directions.");
     nft("delete table t");
-    reached(0, "Each of 2 agents reaches all others by UDP and TCP.");
+    reached(0, "All 2 agents can reach each other over UDP and TCP.");
 }
 
 /// Reported in <https://github.com/envoyproxy/envoy/issues/44747>: the host runs out of ports for connections from its

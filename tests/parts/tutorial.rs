@@ -19,6 +19,18 @@ struct Step {
     shown: Vec<String>,
 }
 
+impl Step {
+    /// Returns the step's shell code. A reader repeats `status` until it has caught up, so the script does too.
+    fn script(&self) -> String {
+        match self.shown.last().filter(|_| self.commands == "chronik-agent status\n") {
+            Some(last) => format!(
+                "until chronik-agent status >screen || true; grep -qF '{last}' screen; do sleep 1; done; cat screen\n"
+            ),
+            None => self.commands.clone(),
+        }
+    }
+}
+
 /// The steps of a page: its blocks marked `sh`, each with the block marked `text` that follows it.
 fn steps(page: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = vec![];
@@ -42,6 +54,7 @@ fn steps(page: &str) -> Vec<Step> {
 
 /// Returns true if an output line matches an expected line, ignoring column widths.
 fn is_shown(shown: &str, line: &str) -> bool {
+    let shown = shown.split_whitespace().collect::<Vec<_>>().join(" ");
     let line = line.split_whitespace().collect::<Vec<_>>().join(" ");
     let mut rest = line.as_str();
     shown.split('…').all(|part| {
@@ -63,7 +76,7 @@ fn the_tutorial_goes_as_it_says() {
     let steps = steps(&page);
     let dir = Dir::new();
     let commands: String =
-        steps.iter().enumerate().map(|(at, step)| format!("{}echo @{at}@\n", step.commands)).collect();
+        steps.iter().enumerate().map(|(at, step)| format!("{}echo @{at}@\n", step.script())).collect();
     let script = dir.file("script", &format!("set -e\nip link set lo up\n{commands}"));
     let place = dir.file("place", "");
     fs::remove_file(&place).unwrap();

@@ -10,6 +10,7 @@ use crate::{
         output::{Format, Outcome, Output},
         table,
     },
+    shown::shown,
 };
 
 /// The number of retries, totalling ten seconds, while a newly started server reports no members.
@@ -27,7 +28,7 @@ pub(super) async fn run(
     }
     let mut response: VotersResponse = client.read_now("/v1/voters").await?;
     for _ in 0..RETRIES {
-        if !response.voters.members.is_empty() {
+        if !response.voters.members.is_empty() || !response.data_lost.is_empty() {
             break;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -35,6 +36,9 @@ pub(super) async fn run(
     }
     for trouble in &response.troubles {
         writeln!(output.err, "{trouble}")?;
+    }
+    for (name, fix) in &response.data_lost {
+        writeln!(output.err, "the server of {} has lost its data: {}", shown(name), shown(fix))?;
     }
     let members = &response.voters.members;
     if members.is_empty() {
@@ -45,10 +49,10 @@ pub(super) async fn run(
         return Ok(Outcome::NothingMatched);
     }
     let mut rows = vec![["NAME", "VOTES", "SERVER", "ADDRESS", "MEMBER", "ID"].map(str::to_owned).to_vec()];
-    rows.extend(members.iter().map(|member| row(member, &response)));
+    rows.extend(members.iter().map(|member| row(member, &response, output.terminal)));
     table::show(output, &rows)?;
     for wait in &response.voters.waits {
-        writeln!(output.out, "{} waits: {}", wait.name, wait.message)?;
+        writeln!(output.out, "{} is waiting: {}", wait.name, wait.message)?;
     }
     for member in members {
         if let Some(error) = response.unknown.get(&member.member) {
@@ -61,12 +65,15 @@ pub(super) async fn run(
     Ok(Outcome::Done)
 }
 
-fn row(member: &Member, response: &VotersResponse) -> Vec<String> {
-    // The list is out of date while the local server cannot be queried.
-    let state = if !response.voters.answers || response.unknown.contains_key(&member.member) {
+/// Returns a member's row. Scripts may match the states in piped output, so only a terminal gets the clearer ones.
+fn row(member: &Member, response: &VotersResponse, terminal: bool) -> Vec<String> {
+    let state = if response.data_lost.contains_key(&member.name) {
+        if terminal { "data lost" } else { "down" }
+    } else if !response.voters.answers || response.unknown.contains_key(&member.member) {
+        // The list is out of date while the local server cannot be queried.
         "unknown"
     } else if response.voters.leader.as_ref().is_some_and(|leader| leader.member == member.member) {
-        "leads"
+        if terminal { "leader" } else { "leads" }
     } else if member.up {
         "up"
     } else {

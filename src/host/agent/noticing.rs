@@ -8,6 +8,7 @@ use std::{
 };
 
 use crate::{
+    api::diagnosis::{observations::Observations, problems::data_loss_fix},
     bootstrap::{ClusterId, Decision, Reason},
     membership::{Member, MemberStatus, Membership},
     node::NodeId,
@@ -39,6 +40,8 @@ pub(super) struct Noticing {
     changes: Option<(Instant, Instant)>,
     /// The providers reported as down, keyed by spec, with the start of each outage.
     down: BTreeMap<String, Instant>,
+    /// The voters whose data loss has been reported.
+    data_lost: BTreeSet<NodeId>,
 }
 
 /// The members whose status changed, grouped by new status.
@@ -61,7 +64,20 @@ impl Noticing {
             lost: None,
             changes: None,
             down: BTreeMap::new(),
+            data_lost: BTreeSet::new(),
         }
+    }
+
+    /// Returns a notice for each voter that is newly known to have lost its data. Call this before [`Self::follow`].
+    pub(super) fn data_loss(&mut self, observations: Observations<'_>) -> Vec<Notice> {
+        let Snapshot { membership, taken, .. } = observations.snapshot;
+        let reported = std::mem::replace(&mut self.data_lost, observations.data_lost.clone());
+        let new = self.data_lost.difference(&reported).filter_map(|id| membership.members.get(id));
+        new.map(|member| {
+            let fix = [("fix", data_loss_fix(observations, member.name.as_str()))];
+            Notice::new(&notice::VOTER_DATA_LOST, (*taken, *taken), vec![subject(member)], None, &fix)
+        })
+        .collect()
     }
 
     /// Compares the snapshot `next` with its predecessor `last`, and returns the notices that are now due.
@@ -128,6 +144,7 @@ impl Noticing {
         };
         let has_agent =
             |missing: &&Missing| missing.status.is_some_and(|status| status.is_active()) && !quorum.stale;
+        let has_lost_data = |missing: &&Missing| missing.id.is_some_and(|id| self.data_lost.contains(&id));
         match (quorum.status, self.lost) {
             (QuorumStatus::Lost, None) => {
                 let all: Vec<&Missing> = self.missing.iter().collect();
@@ -136,6 +153,7 @@ impl Noticing {
                 let row = match (all.is_empty(), quorum.stale) {
                     (true, _) => &notice::QUORUM_UNKNOWN,
                     (false, true) => &notice::QUORUM_UNSEEN,
+                    (false, false) if all.iter().any(has_lost_data) => &notice::QUORUM_DATA_LOST,
                     (false, false) if all.iter().all(has_agent) => &notice::QUORUM_SILENT,
                     (false, false) => &notice::QUORUM_LOST,
                 };
@@ -148,7 +166,9 @@ impl Noticing {
             (QuorumStatus::Quorate, None) => {
                 let is_new = |missing: &&Missing| !before.iter().any(|known| known.name == missing.name);
                 let has_failed = |missing: &&Missing| missing.status != Some(MemberStatus::Left);
-                let new: Vec<&Missing> = self.missing.iter().filter(is_new).filter(has_failed).collect();
+                let mut new: Vec<&Missing> = self.missing.iter().filter(is_new).filter(has_failed).collect();
+                // Data loss has its own notice, and restarting the server would not help.
+                new.retain(|missing| !has_lost_data(missing));
                 let since = new.iter().filter_map(|missing| missing.since).min().unwrap_or(since);
                 let row =
                     if new.iter().all(has_agent) { &notice::VOTER_SILENT } else { &notice::VOTER_FAILED };

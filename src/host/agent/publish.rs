@@ -10,13 +10,14 @@ use tokio::sync::watch;
 
 use super::{lasting::Lasting, noticing::Noticing};
 use crate::{
+    api::diagnosis::observations::Observations,
     budget::Use,
     gossip::DialUse,
     machine::{Machine, Seed},
     membership::Membership,
     retry_join::Update,
     servers::{Seen, ServerHealth},
-    snapshot::{About, Discovery, ProviderReport, Snapshot, Versions, Writes},
+    snapshot::{About, Discovery, LostVoters, ProviderReport, Snapshot, Versions, Writes},
 };
 
 /// Interval at which a snapshot is published even if nothing has changed, to keep `last_heard` current.
@@ -35,6 +36,7 @@ pub(super) struct Publisher {
     /// Published on its own channel because [`Snapshot`] is a public struct that cannot gain fields.
     pub(super) server_health: watch::Sender<ServerHealth>,
     pub(super) versions: watch::Sender<Arc<Versions>>,
+    pub(super) data_loss: watch::Sender<LostVoters>,
     snapshots: watch::Sender<Arc<Snapshot>>,
     noticing: Noticing,
     lasting: Lasting,
@@ -63,6 +65,7 @@ impl Publisher {
                 server: None,
                 server_health,
                 versions,
+                data_loss: watch::Sender::default(),
                 snapshots,
                 noticing,
                 lasting,
@@ -153,7 +156,11 @@ impl Publisher {
             notices: last.notices.clone(),
             ..snapshot(machine, &self.about, &self.discovery, self.server.clone(), leave_by, now)
         };
-        for notice in self.noticing.follow(&last, &next) {
+        let data_lost = &self.data_loss.borrow().voters(&next);
+        let server_health = &self.server_health.borrow().clone();
+        let mut notices = self.noticing.data_loss(Observations { snapshot: &next, server_health, data_lost });
+        notices.extend(self.noticing.follow(&last, &next));
+        for notice in notices {
             notice.log(
                 &humantime::format_rfc3339_seconds(self.about.started.wall_at(notice.since)).to_string(),
             );

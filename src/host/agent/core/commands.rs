@@ -12,7 +12,7 @@ use crate::{
     membership::former_id,
     node::{NodeId, PersonName},
     servers::{LocalServerState, ServerHealth},
-    snapshot::{Clock, Versions},
+    snapshot::{Clock, LostVoters, Versions},
 };
 
 /// Maximum number of concurrent join requests. At 64 addresses each, they fill the list of remembered join addresses.
@@ -29,6 +29,11 @@ impl Core {
     /// Returns the channel on which the members' agent versions are published.
     pub(crate) fn versions(&self) -> watch::Sender<Arc<Versions>> {
         self.publisher.versions.clone()
+    }
+
+    /// Returns the channel on which confirmed data loss is published.
+    pub(crate) fn data_loss(&self) -> watch::Sender<LostVoters> {
+        self.publisher.data_loss.clone()
     }
 
     /// Handles one command.

@@ -1,0 +1,90 @@
+//! Determines each voter's state from gossip, the local server's view of its peers, and confirmed data loss.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    api::{
+        Time,
+        status::{ServerStatus, VoterStatus},
+    },
+    bootstrap::Voter,
+    node::NodeId,
+    servers::{Seen, ServerHealth},
+    snapshot::Snapshot,
+};
+
+/// Everything that one agent knows about the cluster's health.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Observations<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) server_health: &'a ServerHealth,
+    /// The voters whose servers have lost their data.
+    pub(crate) data_lost: &'a BTreeSet<NodeId>,
+}
+
+impl Observations<'_> {
+    /// Returns the state of every voter, sorted by name.
+    pub(super) fn voters(&self) -> Vec<VoterStatus> {
+        let voters = self.snapshot.founding.cluster.iter().flat_map(|cluster| &cluster.voters);
+        let mut voters: Vec<_> = voters.map(|voter| self.voter(voter)).collect();
+        voters.sort_by(|one, other| one.name.cmp(&other.name));
+        voters
+    }
+
+    /// Returns the local server's view of the cluster, if its last poll succeeded.
+    pub(super) fn server_view(&self) -> Option<&Seen> {
+        self.snapshot.server.as_deref().filter(|seen| seen.answers)
+    }
+
+    pub(super) fn is_established(&self) -> bool {
+        self.snapshot.founding.cluster.as_ref().is_some_and(|cluster| cluster.established)
+    }
+
+    fn voter(&self, voter: &Voter) -> VoterStatus {
+        let Snapshot { membership, quorum, about, .. } = self.snapshot;
+        let agent = membership.members.values().find(|member| voter.is(member.id, &member.endpoints));
+        let id = agent.map(|agent| agent.id).or(voter.id);
+        let name = agent.map_or_else(|| voter.to_string(), |agent| agent.name.to_string());
+        let missing = quorum.missing.iter().find(|missing| missing.id == id && missing.name == name);
+        let is_voter = |listed: Option<NodeId>, address: Option<&String>| match id {
+            Some(_) => listed == id,
+            None => voter.endpoints.values().any(|endpoint| Some(endpoint) == address),
+        };
+        let view = self.server_view();
+        let listed =
+            view.and_then(|seen| seen.members.iter().find(|it| is_voter(it.id, it.address.as_ref())));
+        let checked = listed.filter(|listed| !self.server_health.unknown.contains_key(&listed.member));
+        // The last report of an agent that is gone or out of contact says nothing about its server now.
+        let is_current = !(quorum.stale && missing.is_some()) || id == Some(about.id);
+        let reported = agent.filter(|agent| agent.status.is_active() && is_current);
+        let reports = [reported.and_then(|agent| agent.founding.server_up), checked.map(|listed| listed.up)];
+        let server = match reports.into_iter().flatten().min() {
+            _ if id.is_some_and(|id| self.data_lost.contains(&id)) => ServerStatus::DataLost,
+            Some(true) => ServerStatus::Up,
+            Some(false) if self.is_established() => ServerStatus::Down,
+            Some(false) => ServerStatus::Starting,
+            None => ServerStatus::Unknown,
+        };
+        let since = missing.and_then(|missing| missing.since);
+        VoterStatus {
+            name,
+            id,
+            agent: agent.map(|agent| agent.status),
+            server,
+            leader: server == ServerStatus::Up
+                && view.and_then(|seen| seen.leader.as_ref()).is_some_and(|leader| {
+                    id.is_some() && leader.id == id || listed.is_some_and(|it| it.member == leader.member)
+                }),
+            available: server == ServerStatus::Up || server == ServerStatus::Unknown && missing.is_none(),
+            down_since: since.map(|at| Time(about.started.wall_at(at).try_into().unwrap_or_default())),
+        }
+    }
+}
+
+pub(super) fn available(voters: &[VoterStatus]) -> usize {
+    voters.iter().filter(|voter| voter.available).count()
+}
+
+pub(super) fn own_name(snapshot: &Snapshot) -> String {
+    snapshot.myself().map_or_else(|| snapshot.about.id.to_string(), |member| member.name.to_string())
+}

@@ -1,0 +1,275 @@
+//! Lists the cluster's current problems, each with a fix that names real nodes.
+
+use super::observations::{Observations, available, own_name};
+use crate::{
+    api::status::{ServerStatus, StatusProblem, VoterStatus},
+    bootstrap::Reason,
+    membership::MemberStatus,
+    servers::ServerFlag,
+    snapshot::{ProviderReport, Snapshot},
+};
+
+/// Reason codes that describe a normal wait, such as that of a spare server, or a voter that is listed separately.
+const INFORMATIONAL: &[&str] = &[
+    "enough_voters",
+    "learning",
+    "not_admitted",
+    "saving",
+    "server_unknown",
+    "settling",
+    "voter_down",
+    "voter_to_replace",
+];
+/// Number of consecutive failures at which a provider that has worked before degrades the health.
+const PROVIDER_FAILURES: u32 = 3;
+/// Maximum number of names in one message.
+const MAX_NAMES: usize = 5;
+
+/// The stage of the cluster's life, which determines the problems that matter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// No agent is configured to bootstrap a cluster, so the agents provide only discovery.
+    DiscoveryOnly,
+    Forming,
+    Quorate,
+    NoQuorum,
+    Conflict,
+}
+
+impl StatusProblem {
+    fn new(code: &str, node: Option<&str>, message: String, fix: Option<String>) -> Self {
+        Self { code: code.to_owned(), degrades: true, node: node.map(str::to_owned), message, fix }
+    }
+}
+
+/// Returns all problems: those of the whole cluster, then of the voters, of the local node and of discovery.
+pub(super) fn find(
+    observations: Observations<'_>,
+    phase: Phase,
+    voters: &[VoterStatus],
+) -> Vec<StatusProblem> {
+    let snapshot = observations.snapshot;
+    let mut problems = Vec::new();
+    match phase {
+        Phase::DiscoveryOnly => problems.extend(gossip_problem(snapshot)),
+        Phase::Conflict => {}
+        Phase::NoQuorum if snapshot.quorum.stale => {
+            problems.push(isolated(snapshot, voters));
+            let lost = voters.iter().filter(|voter| voter.server == ServerStatus::DataLost);
+            problems.extend(lost.filter_map(|voter| voter_problem(snapshot, voter, voters)));
+        }
+        Phase::NoQuorum | Phase::Quorate | Phase::Forming => {
+            problems.extend((phase == Phase::NoQuorum).then(|| quorum_problem(snapshot, voters)));
+            problems.extend(voters.iter().filter_map(|voter| voter_problem(snapshot, voter, voters)));
+        }
+    }
+    problems.extend(local_problems(observations, phase));
+    problems.extend(snapshot.discovery.providers.iter().filter_map(provider_problem));
+    problems.sort_by_key(|problem| !problem.degrades);
+    problems
+}
+
+/// Returns the fix for the voter `name`, whose server has lost its data. The log shows the same text as the status.
+pub(crate) fn data_loss_fix(observations: Observations<'_>, name: &str) -> String {
+    replacement(observations.snapshot, name, &observations.voters())
+}
+
+fn replacement(snapshot: &Snapshot, name: &str, voters: &[VoterStatus]) -> String {
+    let intact: Vec<_> = voters.iter().filter(|voter| voter.server != ServerStatus::DataLost).collect();
+    if intact.len() < snapshot.quorum.required {
+        return format!("too few voters have data to replace {name}; {}", recovery(snapshot, voters));
+    }
+    // The request needs an agent whose server knows the leader, which excludes the voter's own.
+    let hosts = intact.iter().filter(|voter| voter.available && has_agent(voter));
+    let host = hosts.chain(&intact).next().map_or("another voter", |voter| &voter.name);
+    let mut fix = format!("run `chronik-agent voters replace {name}` on {host}");
+    if available(voters) < snapshot.quorum.required {
+        fix += " once quorum is restored";
+    }
+    if snapshot.server.is_none() {
+        fix += " if its agent has --server; otherwise use the server's own tool to replace the member";
+    }
+    fix
+}
+
+/// Returns the way to continue after the permanent loss of a majority.
+fn recovery(snapshot: &Snapshot, voters: &[VoterStatus]) -> String {
+    let server = snapshot.server.as_ref().and_then(|seen| seen.server.parse::<ServerFlag>().ok());
+    let can_recover = server.is_some_and(|server| server.kind().facts().recovery.is_some());
+    let survivors = voters.iter().filter(|voter| has_agent(voter) && voter.server != ServerStatus::DataLost);
+    match survivors.min_by_key(|voter| !voter.available).filter(|_| can_recover) {
+        Some(VoterStatus { name, .. }) => format!(
+            "run `chronik-agent voters recover --keep {name} --i-will-lose-data` on {name}, which discards the \
+             writes that {name} has not received"
+        ),
+        None => "follow the server's own disaster recovery procedure".to_owned(),
+    }
+}
+
+fn has_agent(voter: &VoterStatus) -> bool {
+    voter.agent.is_some_and(MemberStatus::is_active)
+}
+
+fn quorum_problem(snapshot: &Snapshot, voters: &[VoterStatus]) -> StatusProblem {
+    let needed = snapshot.quorum.required.saturating_sub(available(voters));
+    if voters.is_empty() || needed == 0 {
+        return StatusProblem::new("quorum_unknown", None, snapshot.quorum.reasons.join("; "), None);
+    }
+    let down = voters.iter().filter(|voter| !voter.available && voter.server != ServerStatus::DataLost);
+    let down: Vec<_> = down.map(|voter| voter.name.as_str()).collect();
+    let recovery = recovery(snapshot, voters);
+    let fix = if down.len() < needed {
+        recovery
+    } else {
+        let some = if down.len() > needed { format!("at least {needed} of ") } else { String::new() };
+        format!("bring back {some}{}; only if that is impossible, {recovery}", list(&down))
+    };
+    StatusProblem::new("quorum_lost", None, "the cluster cannot accept writes".to_owned(), Some(fix))
+}
+
+/// Describes an agent that hears no peer. It cannot tell whether they have failed or it is cut off.
+fn isolated(snapshot: &Snapshot, voters: &[VoterStatus]) -> StatusProblem {
+    let missing: Vec<_> = voters.iter().filter(|it| !it.available).map(|it| it.name.as_str()).collect();
+    let fix = format!(
+        "check this host's network, and start the agent and the server on {}; only if they are permanently lost, {}",
+        list(&missing),
+        recovery(snapshot, voters)
+    );
+    let message = "this agent has no contact with any other agent".to_owned();
+    StatusProblem::new("no_contact", Some(&own_name(snapshot)), message, Some(fix))
+}
+
+fn voter_problem(snapshot: &Snapshot, voter: &VoterStatus, voters: &[VoterStatus]) -> Option<StatusProblem> {
+    let name = &voter.name;
+    let agent = match voter.agent {
+        Some(MemberStatus::Failed) => "has failed",
+        Some(MemberStatus::Left) => "has left",
+        Some(MemberStatus::Alive | MemberStatus::Suspect) => "is out of contact",
+        None => "has not been seen",
+    };
+    let start_agent = format!("run `systemctl start chronik-agent` on {name}");
+    let (code, message, fix) = match (voter.server, has_agent(voter)) {
+        (ServerStatus::DataLost, _) => (
+            "data_lost",
+            format!("the server of {name} has lost its data"),
+            replacement(snapshot, name, voters),
+        ),
+        (ServerStatus::Up | ServerStatus::Unknown, true) if voter.available => return None,
+        (ServerStatus::Up, _) => {
+            ("agent_down", format!("the agent of {name} {agent}, but its server is up"), start_agent)
+        }
+        (ServerStatus::Starting, true) => (
+            "server_not_started",
+            format!("the server of {name} is not running yet"),
+            format!("start it through `chronik-agent exec` on {name}"),
+        ),
+        (ServerStatus::Down, true) => (
+            "server_down",
+            format!("the server of {name} is down, but its agent is alive"),
+            format!("start the server on {name}, or restart it if it is already running"),
+        ),
+        (ServerStatus::Starting | ServerStatus::Down | ServerStatus::Unknown, _) => {
+            let mut fix = format!("{start_agent}, and start the server there");
+            if snapshot.server.is_some() && snapshot.quorum.has_quorum() {
+                fix += &format!(
+                    "; if the host is permanently gone, start a new one and run `chronik-agent voters replace {name}`"
+                );
+            }
+            ("voter_failed", format!("voter {name} is unavailable: its agent {agent}"), fix)
+        }
+    };
+    Some(StatusProblem::new(code, Some(name), message, Some(fix)))
+}
+
+/// Returns the problems that only this agent knows: its decision's reasons and its driver's findings.
+fn local_problems(observations: Observations<'_>, phase: Phase) -> Vec<StatusProblem> {
+    let Snapshot { founding, server, about, .. } = observations.snapshot;
+    let me = own_name(observations.snapshot);
+    let waits = founding.decision.reasons();
+    let mut reasons: Vec<&Reason> = waits.iter().filter(|_| phase != Phase::DiscoveryOnly).collect();
+    reasons.extend(&founding.remarks);
+    reasons.extend(founding.fault.iter().filter(|fault| !reasons.contains(fault)).collect::<Vec<_>>());
+    // Data loss is already listed with the voter, in the words that the other agents use.
+    let is_listed = observations.data_lost.contains(&about.id);
+    reasons.retain(|reason| !(is_listed && matches!(reason, Reason::ServerStateLost { .. })));
+    let mut problems: Vec<_> = reasons.into_iter().map(|reason| reason_problem(reason, &me)).collect();
+    let Some(seen) = server else { return problems };
+    // A server that must wait or has yet to start is expected not to respond.
+    if seen.answers || waits.is_empty() && phase != Phase::Forming {
+        let troubles = seen.troubles.iter().map(|trouble| format!("local server: {trouble}"));
+        problems.extend(troubles.map(|trouble| StatusProblem::new("local_server", Some(&me), trouble, None)));
+    }
+    problems.extend(observations.server_health.replication_pending.iter().map(|detail| {
+        StatusProblem::new(
+            "replication_pending",
+            None,
+            format!("replication is not complete: {detail}"),
+            None,
+        )
+    }));
+    let joining = seen.waits.iter().filter(|wait| seen.answers && !observations.data_lost.contains(&wait.id));
+    problems.extend(joining.map(|wait| {
+        let message = format!("{} is waiting: {}", wait.name, wait.message);
+        StatusProblem { degrades: false, ..StatusProblem::new(wait.code, Some(&wait.name), message, None) }
+    }));
+    problems
+}
+
+fn reason_problem(reason: &Reason, me: &str) -> StatusProblem {
+    let fix = if let Reason::TwoClusters { ours, rival, .. } = reason {
+        let keep = |id| format!("`chronik-agent bootstrap resolve --keep {id}`");
+        format!("run either {} or {}; the other cluster is abandoned", keep(ours), keep(rival))
+    } else {
+        reason.remedy()
+    };
+    StatusProblem {
+        degrades: !INFORMATIONAL.contains(&reason.code()),
+        ..StatusProblem::new(reason.code(), Some(me), reason.sentence(), Some(fix))
+    }
+}
+
+/// Returns the problem of a gossip cluster without servers, if it has one.
+fn gossip_problem(snapshot: &Snapshot) -> Option<StatusProblem> {
+    let failed = snapshot.membership.members.values().filter(|member| member.status == MemberStatus::Failed);
+    let mut failed: Vec<_> = failed.map(|member| member.name.as_str()).collect();
+    failed.sort_unstable();
+    if let Some(first) = failed.first() {
+        let fix = format!(
+            "run `systemctl start chronik-agent` there, or remove a member that is permanently gone, as in \
+             `chronik-agent forget {first}`"
+        );
+        let message = format!("{} failed: {}", plural(failed.len(), "agent"), list(&failed));
+        return Some(StatusProblem::new("member_failed", None, message, Some(fix)));
+    }
+    let mut seeds = snapshot.discovery.providers.iter().flat_map(|report| &report.addrs);
+    let seed = seeds.find(|addr| ![snapshot.about.advertised, snapshot.about.bound].contains(addr));
+    seed.filter(|_| !snapshot.joined).map(|seed| {
+        let fix = format!("start the other agents; `chronik-agent join {seed}` shows why that seed fails");
+        StatusProblem::new(
+            "no_contact",
+            Some(&own_name(snapshot)),
+            "no seed is responding".to_owned(),
+            Some(fix),
+        )
+    })
+}
+
+fn provider_problem(report: &ProviderReport) -> Option<StatusProblem> {
+    let message = format!("provider {} is failing: {}", report.provider, report.error.as_ref()?);
+    let fix = "fix the cause; the provider is retried automatically".to_owned();
+    Some(StatusProblem {
+        degrades: report.failures >= PROVIDER_FAILURES || report.answered.is_none(),
+        ..StatusProblem::new("provider_failed", None, message, Some(fix))
+    })
+}
+
+fn list(names: &[&str]) -> String {
+    match names.split_at_checked(MAX_NAMES) {
+        Some((shown, rest)) if !rest.is_empty() => format!("{} and {} more", shown.join(", "), rest.len()),
+        Some(_) | None => names.join(", "),
+    }
+}
+
+pub(super) fn plural(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

@@ -1,0 +1,117 @@
+//! Defines the response to `GET /v1/status`: the cluster's health and what to do about it. The `status` command and the
+//! web page both display it unchanged.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::Time;
+use crate::{
+    bootstrap::ClusterId,
+    membership::MemberStatus,
+    node::{ClusterName, NodeId},
+};
+
+/// The response to `GET /v1/status`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct ClusterStatus {
+    /// The change index for long polling.
+    pub(crate) index: u64,
+    /// The cluster name.
+    pub(crate) cluster: ClusterName,
+    /// The id of the server cluster; null if none is known.
+    pub(crate) cluster_id: Option<ClusterId>,
+    /// The name of the responding agent, whose view this is.
+    pub(crate) node: String,
+    /// The overall health.
+    pub(crate) health: Health,
+    /// A human-readable summary of the health.
+    pub(crate) summary: String,
+    /// The number of further voters that can fail without the loss of quorum; null if there is no quorum.
+    pub(crate) failures_tolerated: Option<usize>,
+    /// The voters, sorted by name; empty before bootstrap.
+    pub(crate) voters: Vec<VoterStatus>,
+    /// The number of agents in the gossip member list, without those that left.
+    pub(crate) agents: usize,
+    /// The number of agents that are alive.
+    pub(crate) agents_alive: usize,
+    /// The seed providers, in the order of the `--retry-join` flags.
+    pub(crate) discovery: Vec<ProviderStatus>,
+    /// The current problems, most urgent first.
+    pub(crate) problems: Vec<StatusProblem>,
+}
+
+/// The overall health of the cluster, as seen by one agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Health {
+    /// Nothing needs attention.
+    Healthy,
+    /// The cluster works, but a problem needs attention.
+    Degraded,
+    /// The cluster has not formed yet.
+    Forming,
+    /// There is no quorum, or an operator must resolve a conflict.
+    Unavailable,
+}
+
+/// The state of one voter.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct VoterStatus {
+    /// The voter's name, or else its endpoint or id.
+    pub(crate) name: String,
+    /// The node id of the voter's agent, if known.
+    pub(crate) id: Option<NodeId>,
+    /// The gossip status of the voter's agent; null if it has not been seen since the responding agent started.
+    pub(crate) agent: Option<MemberStatus>,
+    /// The state of the voter's server.
+    pub(crate) server: ServerStatus,
+    /// True if the local server reports this voter as the leader.
+    pub(crate) leader: bool,
+    /// True if the voter counts towards the quorum.
+    pub(crate) available: bool,
+    /// The time since which the voter's agent or server has been down, if known.
+    pub(crate) down_since: Option<Time>,
+}
+
+/// The state of a voter's server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ServerStatus {
+    /// The server responds.
+    Up,
+    /// The server does not respond yet, and the cluster is still forming.
+    Starting,
+    /// The server does not respond.
+    Down,
+    /// The server has lost its data and must not restart as the same member.
+    DataLost,
+    /// The server is not monitored, or its agent cannot be reached.
+    #[serde(other)]
+    Unknown,
+}
+
+/// The latest result of one seed provider.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct ProviderStatus {
+    /// The provider name, as in `provider=NAME`.
+    pub(crate) provider: String,
+    /// The number of addresses from the last successful poll; null if there has been none.
+    pub(crate) seeds: Option<usize>,
+    /// The number of polls that have failed in a row.
+    pub(crate) failures: u32,
+}
+
+/// A problem and its fix.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct StatusProblem {
+    /// A stable, machine-readable identifier, such as `data_lost` or a reason code of `GET /v1/bootstrap`.
+    pub(crate) code: String,
+    /// False if the problem is only informational, and does not make the cluster `degraded`.
+    pub(crate) degrades: bool,
+    /// The name of the affected node; null if the problem concerns the whole cluster.
+    pub(crate) node: Option<String>,
+    /// A description of the problem.
+    pub(crate) message: String,
+    /// What the operator should do; null if the message says so itself, or if no action is needed.
+    pub(crate) fix: Option<String>,
+}

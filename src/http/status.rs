@@ -1,0 +1,36 @@
+//! Handles `GET /v1/status`, which summarises the cluster's health.
+
+use axum::{
+    extract::State,
+    http::{HeaderMap, Uri},
+    response::Response,
+};
+
+use super::{answer::Answer, json::json, problem::Problem, query::Query, state::Api};
+use crate::{
+    api::{
+        diagnosis::{observations::Observations, summarize},
+        status::ClusterStatus,
+    },
+    snapshot::Snapshot,
+};
+
+pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    let query = Query::of(&uri, &[])?;
+    let snapshot = api.snapshot(&query, index).await?;
+    let status = status(&api, &snapshot);
+    Ok(Answer::by_content(status.index, json(&status)).to_client(&headers))
+}
+
+pub(super) fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
+    let server_health = &api.handle.server_health.borrow().clone();
+    let data_lost = &api.handle.data_loss.borrow().voters(snapshot);
+    summarize(Observations { snapshot, server_health, data_lost }, index(snapshot))
+}
+
+/// Returns the sum of the indexes of all inputs. Newly confirmed data loss counts through its notice.
+fn index(snapshot: &Snapshot) -> u64 {
+    let Snapshot { membership, quorum, founding, discovery, server, notices, .. } = snapshot;
+    let server = server.as_ref().map_or(0, |server| server.index);
+    membership.index + quorum.index + founding.index + discovery.index + server + notices.last()
+}
