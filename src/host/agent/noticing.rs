@@ -14,7 +14,7 @@ use crate::{
     node::NodeId,
     notice::{self, Notice, Subject, Tally},
     quorum::{Missing, Quorum, QuorumStatus},
-    snapshot::{Discovery, ProviderReport, Snapshot},
+    snapshot::{Discovery, LostVoters, ProviderReport, Snapshot},
 };
 
 /// Debounce delay before changes are reported. Members on one host or network fail within a second of each other.
@@ -100,7 +100,12 @@ impl Noticing {
             let first = self.changes.map_or(now, |(first, _)| first);
             self.changes = Some((first, now));
         }
-        let is_due = |(first, last): (Instant, Instant)| now >= last + QUIET || now >= first + LONGEST;
+        // Wait for a pending data loss check, so that the log does not first advise starting that server.
+        let is_checking =
+            || next.quorum.has_quorum() && !LostVoters::candidates(next).is_subset(&self.data_lost);
+        let is_due = |(first, last): (Instant, Instant)| {
+            now >= first + LONGEST || now >= last + QUIET && !is_checking()
+        };
         let is_early = !next.quorum.has_quorum() && self.missing.is_empty() && now < self.started + START;
         if self.changes.is_some_and(is_due) && !is_early && !next.leaving {
             notices.extend(self.settle(next));
