@@ -283,14 +283,7 @@ impl Agent {
             reacting.await;
             Task::Other("reactions")
         });
-        let handle = self.handle.clone();
-        tasks.spawn(async move {
-            match reporter {
-                Some(reporter) => reporter.run().await,
-                None => data_loss::watch(handle).await.unwrap_or_default(),
-            }
-            Task::Other("server")
-        });
+        tasks.spawn(monitor_servers(reporter, self.handle.clone()));
         if let Some((path, keyring)) = followed {
             let (handle, changes) = (self.handle.clone(), self.changed_keys);
             tasks.spawn(async move {
@@ -320,6 +313,15 @@ impl Agent {
         tasks.shutdown().await;
         Ok(how)
     }
+}
+
+/// Runs the reporter or, on an agent without a driver, only its check for data loss.
+async fn monitor_servers(reporter: Option<Reporter>, handle: Handle) -> Task {
+    match reporter {
+        Some(reporter) => reporter.run().await,
+        None => data_loss::watch(handle).await.unwrap_or_default(),
+    }
+    Task::Other("server")
 }
 
 /// A task that has ended.
