@@ -27,10 +27,10 @@ use clap::Parser;
 use serde_json::{Value, json};
 
 use self::{
-    awaiting::{now, within},
-    keep_alive::Connection,
-    line::{Line, quantile, rounded},
-    running::Agent,
+    awaiting::{now, poll_until},
+    keep_alive::KeepAliveConnection,
+    line::{BenchResultLine, quantile, rounded},
+    running::AgentProcess,
 };
 
 /// Benchmarks the HTTP API of one agent in a cluster of real agents.
@@ -54,14 +54,14 @@ fn main() {
     let args = Args::parse();
     let (agents, joined) = start_cluster(args.members);
     eprintln!("{} agents list each other {joined:?} after the last start", args.members);
-    let line = Line::begin();
+    let line = BenchResultLine::begin();
     line.print("api", measure_members(agents[0].http, &args));
-    let line = Line::begin();
-    line.print("api", measure_wakes(agents[0].http, &args));
+    let line = BenchResultLine::begin();
+    line.print("api", measure_long_poll_latency(agents[0].http, &args));
 }
 
 /// Starts `count` agents, and waits until the first and the last list all of them.
-fn start_cluster(count: usize) -> (Vec<Agent>, Duration) {
+fn start_cluster(count: usize) -> (Vec<AgentProcess>, Duration) {
     let (addrs, _) = cluster::addrs(count);
     let flags = ["--join", &addrs[0]];
     let agents: Vec<_> = (0..)
@@ -77,13 +77,13 @@ fn start_cluster(count: usize) -> (Vec<Agent>, Duration) {
         }
         Ok(())
     };
-    let ((), joined) = within(Duration::from_secs(60), all);
+    let ((), joined) = poll_until(Duration::from_secs(60), all);
     (agents, joined)
 }
 
 /// Requests the member list repeatedly over one connection.
 fn measure_members(http: SocketAddr, args: &Args) -> Value {
-    let mut connection = Connection::open(http);
+    let mut connection = KeepAliveConnection::open(http);
     // The first request is a warm-up and is not measured.
     connection.get("/v1/members");
     let begin = now();
@@ -103,8 +103,8 @@ fn measure_members(http: SocketAddr, args: &Args) -> Value {
 
 /// Starts a blocking query on one connection and makes a change on another. Measures from before the change request
 /// until the query returns.
-fn measure_wakes(http: SocketAddr, args: &Args) -> Value {
-    let (mut reader, mut writer) = (Connection::open(http), Connection::open(http));
+fn measure_long_poll_latency(http: SocketAddr, args: &Args) -> Value {
+    let (mut reader, mut writer) = (KeepAliveConnection::open(http), KeepAliveConnection::open(http));
     let mut micros = Vec::new();
     let mut index = index_of(&reader.get("/v1/bootstrap"));
     for change in 0..args.changes {

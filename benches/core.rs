@@ -28,8 +28,8 @@ use serde_json::json;
 
 use self::{
     awaiting::now,
-    line::{Line, quantile, rounded},
-    nodes::Hub,
+    line::{BenchResultLine, quantile, rounded},
+    nodes::HubCluster,
 };
 
 /// Benchmarks the core's hot paths.
@@ -45,43 +45,43 @@ struct Args {
 
 const SAMPLES: usize = 30;
 /// Minimum duration of a sample, so that the clock's resolution is negligible.
-const SAMPLE: Duration = Duration::from_millis(5);
+const MIN_SAMPLE_TIME: Duration = Duration::from_millis(5);
 /// Sizes of a small and a large cluster.
 const SIZES: [usize; 2] = [10, 1_000];
-const LARGE: usize = 1_000;
+const LARGE_SIZE: usize = 1_000;
 
 fn main() {
     let args = Args::parse();
     let wanted = |name: &str| name.contains(&args.filter);
     for size in SIZES {
         if wanted("ping") {
-            measure_ping("ping", size, Hub::of);
-            measure_ping("ping_news", size, Hub::with_news);
+            measure_ping("ping", size, HubCluster::with_size);
+            measure_ping("ping_news", size, HubCluster::with_pending_rumour);
         }
         if wanted("busy_second") {
             measure_busy_second(size);
         }
     }
     if wanted("join") {
-        measure_join(LARGE);
+        measure_join(LARGE_SIZE);
     }
     if wanted("publish") {
-        measure_publish(LARGE);
+        measure_publish(LARGE_SIZE);
     }
     if wanted("members") {
-        api::measure_members(LARGE);
+        api::measure_members(LARGE_SIZE);
     }
     if wanted("decision_turn") {
         measure_decision_turn(10);
     }
 }
 
-/// Samples `work`, calling it for at least `SAMPLE` each time, and prints the time per call.
+/// Samples `work`, calling it for at least `MIN_SAMPLE_TIME` each time, and prints the time per call.
 fn measure(name: &str, size: usize, mut work: impl FnMut()) {
-    let line = Line::begin();
+    let line = BenchResultLine::begin();
     let begin = now();
     let mut calls = 0_u32;
-    while begin.elapsed() < SAMPLE {
+    while begin.elapsed() < MIN_SAMPLE_TIME {
         work();
         calls += 1;
     }
@@ -96,7 +96,7 @@ fn measure(name: &str, size: usize, mut work: impl FnMut()) {
 }
 
 /// Prints the minimum, median and maximum of per-call times given in seconds.
-fn print(line: &Line, name: &str, size: usize, mut seconds: Vec<f64>) {
+fn print(line: &BenchResultLine, name: &str, size: usize, mut seconds: Vec<f64>) {
     seconds.sort_by(f64::total_cmp);
     let micros = |share| rounded(quantile(&seconds, share) * 1e6, 3);
     line.print(
@@ -107,7 +107,7 @@ fn print(line: &Line, name: &str, size: usize, mut seconds: Vec<f64>) {
 }
 
 /// Measures answering a probe that carries either no update or one that is already known.
-fn measure_ping(name: &str, size: usize, hub: fn(usize, Instant) -> Hub) {
+fn measure_ping(name: &str, size: usize, hub: fn(usize, Instant) -> HubCluster) {
     let mut hub = hub(size, now());
     let (from, ping) = hub.next_ping();
     while hub.node.backlog() != chronik_agent::gossip::Backlog::default() {
@@ -122,9 +122,9 @@ fn measure_ping(name: &str, size: usize, hub: fn(usize, Instant) -> Hub) {
 
 /// Measures one second of gossip right after all members have joined, while rumours fill every packet.
 fn measure_busy_second(size: usize) {
-    let line = Line::begin();
+    let line = BenchResultLine::begin();
     let second = |_| {
-        let mut hub = Hub::of(size, now());
+        let mut hub = HubCluster::with_size(size, now());
         // At most 32 member announcements are queued, whatever the cluster size.
         assert!(hub.node.backlog().updates > size.min(32) / 2, "expected queued rumours");
         let end = hub.now + Duration::from_secs(1);
@@ -141,14 +141,14 @@ fn measure_busy_second(size: usize) {
 
 /// Measures both sides of a join, in which the new node fetches all members and verifies their signatures.
 fn measure_join(size: usize) {
-    let line = Line::begin();
-    let mut hub = Hub::of(size, now());
+    let line = BenchResultLine::begin();
+    let mut hub = HubCluster::with_size(size, now());
     let join = |number| {
         let begin = now();
-        let newcomer = hub.join(size + number);
+        let joiner = hub.join(size + number);
         let took = begin.elapsed().as_secs_f64();
         assert_eq!(
-            newcomer.membership().active().count(),
+            joiner.membership().active().count(),
             size + number + 1,
             "the new node must know every member"
         );
@@ -159,7 +159,7 @@ fn measure_join(size: usize) {
 
 /// Measures copying the member list into a snapshot.
 fn measure_publish(size: usize) {
-    let hub = Hub::of(size, now());
+    let hub = HubCluster::with_size(size, now());
     let mut membership = hub.node.membership();
     measure("publish", size, || {
         membership.members.values_mut().for_each(|member| hub.node.refresh_contact(member));

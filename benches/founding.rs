@@ -30,16 +30,16 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use serde_json::{Value, json};
 
 use self::{
-    awaiting::{now, within},
-    line::{Line, quantile, rounded},
+    awaiting::{now, poll_until},
+    line::{BenchResultLine, quantile, rounded},
 };
 
 /// Limit on the time from the last start until every agent has decided, in seconds.
-const BOUND_S: f64 = 2.0;
+const TARGET_SECONDS: f64 = 2.0;
 /// Number of founders.
 const SERVERS: usize = 3;
 /// Timeout for each step of a run.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Repeatedly starts three agents at random times and measures how long bootstrap takes.
 #[derive(Parser)]
@@ -59,7 +59,7 @@ struct Args {
 }
 
 /// One agent's decision, as a client observed it.
-struct Told {
+struct TimedDecision {
     started: Instant,
     decided: Instant,
     answer: Value,
@@ -68,23 +68,23 @@ struct Told {
 fn main() -> ExitCode {
     let args = Args::parse();
     let mut rng = StdRng::seed_from_u64(args.seed);
-    let mut took: Vec<f64> = (0..args.starts).map(|run| measure_founding(run, &args, &mut rng)).collect();
+    let mut took: Vec<f64> = (0..args.starts).map(|run| measure_bootstrap(run, &args, &mut rng)).collect();
     took.sort_by(f64::total_cmp);
     let Some(worst) = took.last().copied() else {
         return ExitCode::SUCCESS;
     };
     let (median, p99) = (quantile(&took, 0.5), quantile(&took, 0.99));
     eprintln!("{} runs: median {median} s, p99 {p99} s, worst {worst} s", took.len());
-    if worst > BOUND_S {
-        eprintln!("a bootstrap took longer than {BOUND_S} s");
+    if worst > TARGET_SECONDS {
+        eprintln!("a bootstrap took longer than {TARGET_SECONDS} s");
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
 }
 
 /// Runs one bootstrap and returns the seconds from the last start until every agent has decided.
-fn measure_founding(run: u64, args: &Args, rng: &mut StdRng) -> f64 {
-    let line = Line::begin();
+fn measure_bootstrap(run: u64, args: &Args, rng: &mut StdRng) -> f64 {
+    let line = BenchResultLine::begin();
     let mut offsets: [f64; SERVERS] = std::array::from_fn(|_| rng.random_range(0.0..=args.spread_s));
     offsets[0] = 0.0;
     offsets.shuffle(rng);
@@ -108,7 +108,7 @@ fn measure_founding(run: u64, args: &Args, rng: &mut StdRng) -> f64 {
 }
 
 /// Starts an agent at each offset and reads its decision. All agents run until all have decided.
-fn read_decisions(offsets: &[f64]) -> Vec<Told> {
+fn read_decisions(offsets: &[f64]) -> Vec<TimedDecision> {
     let (addrs, seeds) = cluster::addrs(offsets.len());
     let begin = now();
     let done = AtomicUsize::new(0);
@@ -125,8 +125,14 @@ fn read_decisions(offsets: &[f64]) -> Vec<Told> {
     })
 }
 
-fn read_decision(number: usize, addr: &str, seeds: &str, start: Instant, done: &AtomicUsize) -> Told {
-    within(PATIENCE, || if now() >= start { Ok(()) } else { Err("too early".to_owned()) });
+fn read_decision(
+    number: usize,
+    addr: &str,
+    seeds: &str,
+    start: Instant,
+    done: &AtomicUsize,
+) -> TimedDecision {
+    poll_until(TIMEOUT, || if now() >= start { Ok(()) } else { Err("too early".to_owned()) });
     let started = now();
     let expect = SERVERS.to_string();
     let endpoint = format!("raft=:{}", 5001 + number);
@@ -139,15 +145,15 @@ fn read_decision(number: usize, addr: &str, seeds: &str, start: Instant, done: &
             break answer;
         }
         assert_eq!(answer["decision"], "wait", "{answer}");
-        assert!(started.elapsed() < PATIENCE, "still {answer}");
+        assert!(started.elapsed() < TIMEOUT, "still {answer}");
         index = answer["index"].as_u64().unwrap();
     };
     let decided = now();
     // Keep this agent running until the others have decided. The timeout covers one of them failing.
     done.fetch_add(1, Ordering::Relaxed);
-    within(PATIENCE, || match done.load(Ordering::Relaxed) {
+    poll_until(TIMEOUT, || match done.load(Ordering::Relaxed) {
         SERVERS => Ok(()),
         count => Err(format!("{count} have decided")),
     });
-    Told { started, decided, answer }
+    TimedDecision { started, decided, answer }
 }

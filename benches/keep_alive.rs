@@ -7,9 +7,9 @@ use std::{
 };
 
 /// A keep-alive connection.
-pub(crate) struct Connection(BufReader<TcpStream>);
+pub(crate) struct KeepAliveConnection(BufReader<TcpStream>);
 
-impl Connection {
+impl KeepAliveConnection {
     pub(crate) fn open(http: SocketAddr) -> Self {
         let stream = TcpStream::connect(http).unwrap();
         stream.set_nodelay(true).unwrap();

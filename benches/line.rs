@@ -5,11 +5,11 @@ use std::fs;
 use serde_json::{Map, Value, json};
 
 /// A measurement in progress; [`Self::print`] ends it.
-pub(crate) struct Line {
+pub(crate) struct BenchResultLine {
     load_before: Option<f64>,
 }
 
-impl Line {
+impl BenchResultLine {
     pub(crate) fn begin() -> Self {
         Self { load_before: load() }
     }

@@ -30,8 +30,8 @@ use clap::Parser;
 use serde_json::json;
 
 use self::{
-    line::{Line, rounded},
-    siege::{AGENTS, Keys, Row, besiege},
+    line::{BenchResultLine, rounded},
+    siege::{AGENTS, AttackKeyMode, LimitMeasurement, run_attacks},
 };
 
 /// Runs denial-of-service attacks on a cluster of five agents.
@@ -57,18 +57,19 @@ fn main() -> ExitCode {
         siege::envelope::CORPUS.set(corpus).unwrap();
     }
     let mut all_hold = true;
-    let sieges = [(Keys::None, "none"), (Keys::Set, "set"), (Keys::Stolen, "stolen")];
+    let sieges =
+        [(AttackKeyMode::None, "none"), (AttackKeyMode::Set, "set"), (AttackKeyMode::Stolen, "stolen")];
     for (keys, name) in
         sieges.into_iter().filter(|(_, name)| args.keys.as_deref().is_none_or(|keys| keys == *name))
     {
-        let line = Line::begin();
-        let rows = besiege(args.seconds, keys);
+        let line = BenchResultLine::begin();
+        let rows = run_attacks(args.seconds, keys);
         eprintln!("{} seconds, keys: {name}\n{:<46} {:>10} {:>10}", args.seconds, "", "measured", "limit");
         rows.iter().for_each(|row| eprintln!("{row}"));
-        all_hold &= rows.iter().all(Row::holds);
-        for Row { name: what, measured, bound, unit } in &rows {
+        all_hold &= rows.iter().all(LimitMeasurement::holds);
+        for LimitMeasurement { name: what, measured, limit, unit } in &rows {
             let figures = json!({"scenario": "siege", "n": AGENTS, "keys": name, "seconds": args.seconds, "what": what,
-                "measured": rounded(*measured, 3), "bound": bound, "unit": unit});
+                "measured": rounded(*measured, 3), "bound": limit, "unit": unit});
             line.print("siege", figures);
         }
     }

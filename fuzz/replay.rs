@@ -5,19 +5,19 @@ use std::{fs, path::PathBuf, time::Duration};
 use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 
 /// Inputs made of each corpus, beside those in it: enough to notice what a change broke. The search is the fuzzer's.
-const MADE: usize = 2_000;
+const MUTATED_INPUTS: usize = 2_000;
 /// Longest input made.
-const LONGEST: usize = 4096;
+const MAX_INPUT_LEN: usize = 4096;
 /// Time from which an input is too slow: the fuzzer allows a second, and a development build on a busy machine has more.
-const SLOW: Duration = Duration::from_secs(2);
+const MAX_RUN_TIME: Duration = Duration::from_secs(2);
 
 /// Prints the input at which a target panicked.
-struct Running<'a> {
+struct PanicInputPrinter<'a> {
     target: &'a str,
     input: &'a [u8],
 }
 
-impl Drop for Running<'_> {
+impl Drop for PanicInputPrinter<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let hex: String = self.input.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -30,19 +30,19 @@ impl Drop for Running<'_> {
 #[expect(clippy::disallowed_methods, reason = "real time is what a slow input takes")]
 pub(crate) fn replay(name: &str, target: fn(&[u8])) {
     let run = |input: &[u8]| {
-        let running = Running { target: name, input };
+        let running = PanicInputPrinter { target: name, input };
         let start = std::time::Instant::now();
         target(input);
-        assert!(start.elapsed() < SLOW, "{name} took {:?}", start.elapsed());
+        assert!(start.elapsed() < MAX_RUN_TIME, "{name} took {:?}", start.elapsed());
         drop(running);
     };
     let corpus = read_corpus(name);
     assert!(!corpus.is_empty(), "fuzz/corpus/{name} is empty");
     corpus.iter().for_each(|input| run(input));
     let seed = 20_261_125;
-    println!("{name}: {} inputs, {MADE} more from seed {seed}", corpus.len());
+    println!("{name}: {} inputs, {MUTATED_INPUTS} more from seed {seed}", corpus.len());
     let mut rng = StdRng::seed_from_u64(seed);
-    (0..MADE).for_each(|_| run(&make_input(&corpus, &mut rng)));
+    (0..MUTATED_INPUTS).for_each(|_| run(&mutate_input(&corpus, &mut rng)));
 }
 
 fn read_corpus(name: &str) -> Vec<Vec<u8>> {
@@ -55,7 +55,7 @@ fn read_corpus(name: &str) -> Vec<Vec<u8>> {
 }
 
 /// An input with some bytes changed, cut, repeated, or put before those of another.
-fn make_input(corpus: &[Vec<u8>], rng: &mut StdRng) -> Vec<u8> {
+fn mutate_input(corpus: &[Vec<u8>], rng: &mut StdRng) -> Vec<u8> {
     let mut input = corpus[rng.random_range(0..corpus.len())].clone();
     for _ in 0..rng.random_range(1..6) {
         let at = rng.random_range(0..=input.len());
@@ -73,6 +73,6 @@ fn make_input(corpus: &[Vec<u8>], rng: &mut StdRng) -> Vec<u8> {
             }
         }
     }
-    input.truncate(LONGEST);
+    input.truncate(MAX_INPUT_LEN);
     input
 }

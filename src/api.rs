@@ -86,7 +86,8 @@ pub struct VersionedMember {
 
 /// A member that was removed from the member list: the payload of a `gone` event from `GET /v1/events`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Gone {
+#[schemars(rename = "Gone")]
+pub struct RemovedMember {
     /// The member's node id.
     pub id: NodeId,
     /// The member's human-readable name.
@@ -176,7 +177,7 @@ pub struct Quorum {
     /// The set of nodes over which the majority is counted.
     pub basis: Basis,
     /// The voters that are not alive.
-    pub missing: Vec<Missing>,
+    pub missing: Vec<UnavailableVoter>,
     /// True if this agent's view may be out of date, because it was paused or hears from no other member.
     pub stale: bool,
     /// The reasons for the status, one sentence each.
@@ -185,7 +186,8 @@ pub struct Quorum {
 
 /// A voter that is not alive.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Missing {
+#[schemars(rename = "Missing")]
+pub struct UnavailableVoter {
     /// The voter's node id; absent if the voter is known only by an endpoint.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<NodeId>,
@@ -201,7 +203,8 @@ pub struct Missing {
 
 /// The response to `GET /v1/self`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Myself {
+#[schemars(rename = "Myself")]
+pub struct LocalAgentInfo {
     /// The change index for long polling. It increases whenever any member changes.
     pub index: u64,
     /// The cluster name.
@@ -262,14 +265,15 @@ pub struct Info {
     /// The gossip encryption status.
     pub encryption: keys::Encryption,
     /// A summary of the bootstrap state.
-    pub founding: Founding,
+    pub founding: BootstrapOverview,
     /// Counters since the agent started.
     pub counters: Counters,
 }
 
 /// A summary of the bootstrap state. `GET /v1/bootstrap` returns the details.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Founding {
+#[schemars(rename = "Founding")]
+pub struct BootstrapOverview {
     /// The decision: what the local server should do.
     pub decision: founding::DecisionName,
     /// The id of the cluster known to this agent; null if it knows none yet.
@@ -345,7 +349,8 @@ pub struct JoinRequest {
 
 /// The response to `POST /v1/join`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct JoinAnswer {
+#[schemars(rename = "JoinAnswer")]
+pub struct JoinResponse {
     /// The number of addresses that were contacted successfully.
     pub joined: usize,
     /// The result for each address, in request order.
@@ -363,7 +368,8 @@ pub struct JoinResult {
 
 /// The response to `DELETE /v1/members/{id}`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ForgetAnswer {
+#[schemars(rename = "ForgetAnswer")]
+pub struct ForgetResponse {
     /// The id of the member that was removed from the member list.
     pub forgotten: NodeId,
     /// True if the member still counts towards the maximum number of servers for bootstrap, because it may have voted.
@@ -372,7 +378,8 @@ pub struct ForgetAnswer {
 
 /// The response to `POST /v1/leave`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct LeaveAnswer {
+#[schemars(rename = "LeaveAnswer")]
+pub struct LeaveResponse {
     /// Always true: the agent has announced that it is leaving and is shutting down.
     pub left: bool,
 }

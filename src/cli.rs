@@ -50,7 +50,7 @@ use clap::{ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _, Pars
 use self::status::StatusArgs;
 pub use self::{
     client::ClientError,
-    error::{CliError, DemoError, KeyFault, ProofFault},
+    error::{CliError, DemoError, KeyInstallInputError, VerifyInputError},
     output::{Completion, Outcome, Output},
 };
 use crate::config::Options;
@@ -192,7 +192,7 @@ fn program() -> clap::Command {
 }
 
 fn parse(program: clap::Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
-    let program = arguments::with_expanded_paths(help::grouped(program));
+    let program = arguments::with_expanded_paths(help::with_grouped_help(program));
     program.try_get_matches_from(words).map_err(arguments::with_equivalent)
 }
 
@@ -270,8 +270,8 @@ impl Command {
             Self::Discovery(args) => show::run(&args, "/v1/discovery", output).await,
             Self::Myself(args) => show::run(&args, "/v1/self", output).await,
             Self::Info(args) => show::run(&args, "/v1/info", output).await,
-            Self::Wait(args) => waiting::unless_stopped(wait::run(&args, output), interrupt).await,
-            Self::Exec(args) => waiting::unless_stopped(exec::run(args, output), interrupt).await,
+            Self::Wait(args) => waiting::run_interruptible(wait::run(&args, output), interrupt).await,
+            Self::Exec(args) => waiting::run_interruptible(exec::run(args, output), interrupt).await,
             Self::Join(args) => act::join(args, output).await,
             Self::Voters(args) => voters::run(args, output).await,
             Self::Leave(args) => act::leave(args, output).await,

@@ -9,8 +9,8 @@ use clap::{ValueEnum, builder::PossibleValue};
 
 use crate::{
     advertise::{AdvertiseError, Advertised},
-    choice::Choice,
-    config::{Config, ConfigError, Draft, Host, LogFormat, Options, Profile, sources::Sources},
+    choice::StringEnum,
+    config::{Config, ConfigBuilder, ConfigError, Host, LogFormat, Options, Profile, sources::Sources},
 };
 
 pub(crate) mod config_flags {
@@ -81,9 +81,9 @@ impl Config {
 }
 
 /// Allows assignments to the settings. They are not validated, and the fields of `Config` itself are not derived again, so prefer
-/// changing a [`Draft`] before [`Config::new`].
+/// changing a [`ConfigBuilder`] before [`Config::new`].
 impl DerefMut for Config {
-    fn deref_mut(&mut self) -> &mut Draft {
+    fn deref_mut(&mut self) -> &mut ConfigBuilder {
         &mut self.draft
     }
 }

@@ -27,17 +27,17 @@ pub use self::{
     address::{Advertise, DEFAULT_GOSSIP_PORT, DEFAULT_HTTP_PORT, EndpointFlag, HttpAddr},
     change::Change,
     choices::{LogFormat, Profile},
-    draft::Draft,
+    draft::ConfigBuilder,
     error::ConfigError,
     flag::{Flag, variable},
     flags::{FLAGS, words},
     host::Host,
     options::Options,
-    reaction::Reaction,
+    reaction::EventHook,
     replacement::{ReapAfter, ReplaceFailed},
 };
 use crate::{
-    bootstrap::{Admission, Terms},
+    bootstrap::{BootstrapPolicy, FounderExpectation},
     node::NodeName,
 };
 
@@ -46,11 +46,11 @@ pub const LEAVE_WITHIN: Duration = Duration::from_secs(3);
 
 /// The agent's complete, validated configuration.
 ///
-/// It dereferences to the [`Draft`] it was built from, and adds the final values of settings that depend on the host or
+/// It dereferences to the [`ConfigBuilder`] it was built from, and adds the final values of settings that depend on the host or
 /// on other settings. Only [`Config::new`] creates one, so functions that take one need no further checks.
 #[derive(Debug)]
 pub struct Config {
-    pub(crate) draft: Draft,
+    pub(crate) draft: ConfigBuilder,
     /// `--node-name`, or the hostname.
     pub node_name: NodeName,
     /// `--state-dir`, or the default location on this host.
@@ -60,7 +60,7 @@ pub struct Config {
     /// `--replace-failed`, or the default for the kind of server.
     pub replace_failed: ReplaceFailed,
     /// The policy on bootstrapping: with `--join-only` or `--cluster-id`, this agent may only join an existing cluster.
-    pub admission: Admission,
+    pub admission: BootstrapPolicy,
     /// Environment variables that have the `CHRONIK_AGENT_` prefix but match no flag.
     pub ignored_variables: Vec<String>,
     /// The source of each explicitly set value, by flag name. Flags that are not listed have their default value.
@@ -69,9 +69,9 @@ pub struct Config {
 
 /// Exposes the draft's settings as fields of the configuration.
 impl Deref for Config {
-    type Target = Draft;
+    type Target = ConfigBuilder;
 
-    fn deref(&self) -> &Draft {
+    fn deref(&self) -> &ConfigBuilder {
         &self.draft
     }
 }
@@ -82,8 +82,8 @@ impl Config {
     /// # Errors
     /// Returns the first invalid setting, with its flag, value and a suggested fix.
     pub fn resolve(options: &Options, host: &Host) -> Result<Self, ConfigError> {
-        let mut draft = Draft::default();
-        options.set(&mut draft)?;
+        let mut draft = ConfigBuilder::default();
+        options.apply_to(&mut draft)?;
         Ok(Self { origins: options.origins(), ..Self::new(draft, host)? })
     }
 
@@ -91,16 +91,16 @@ impl Config {
     ///
     /// # Errors
     /// Returns the first invalid setting, with its flag, value and a suggested fix.
-    pub fn new(draft: Draft, host: &Host) -> Result<Self, ConfigError> {
+    pub fn new(draft: ConfigBuilder, host: &Host) -> Result<Self, ConfigError> {
         rules::check(&draft)?;
-        let draft = with_endpoints_of_server(draft);
+        let draft = with_default_endpoints(draft);
         Ok(Self {
             node_name: node_name(&draft, host)?,
             state_dir: state_dir(&draft, host)?,
             retry_join: retry_join(&draft)?,
             replace_failed: replace_failed(&draft),
             admission: admission(&draft),
-            ignored_variables: environment::unknown(&host.variables).map(str::to_owned).collect(),
+            ignored_variables: environment::unknown_variables(&host.variables).map(str::to_owned).collect(),
             origins: BTreeMap::new(),
             draft,
         })
@@ -108,9 +108,9 @@ impl Config {
 
     /// Returns the servers that this agent expects at bootstrap, as a count or a list of founders. `None` means that it
     /// never bootstraps.
-    pub fn terms(&self) -> Option<Terms> {
-        let named = self.founders.clone().map(Terms::Named);
-        named.or(self.bootstrap_expect.map(Terms::Count))
+    pub fn terms(&self) -> Option<FounderExpectation> {
+        let named = self.founders.clone().map(FounderExpectation::Named);
+        named.or(self.bootstrap_expect.map(FounderExpectation::Count))
     }
 
     /// Returns the seed provider specs, with secrets masked.
@@ -120,7 +120,7 @@ impl Config {
 }
 
 /// Adds the default endpoints for the kind of server, except those that the draft already sets.
-fn with_endpoints_of_server(mut draft: Draft) -> Draft {
+fn with_default_endpoints(mut draft: ConfigBuilder) -> ConfigBuilder {
     for endpoint in draft.server.iter().flat_map(|server| server.kind().facts().endpoints) {
         let is_named = |given: &EndpointFlag| endpoint.names.contains(&given.name.as_str());
         let name = endpoint.names.first().and_then(|name| name.parse().ok());
@@ -131,11 +131,11 @@ fn with_endpoints_of_server(mut draft: Draft) -> Draft {
     draft
 }
 
-fn replace_failed(draft: &Draft) -> ReplaceFailed {
-    draft.replace_failed.unwrap_or_else(|| ReplaceFailed::beside(draft.server.as_ref()))
+fn replace_failed(draft: &ConfigBuilder) -> ReplaceFailed {
+    draft.replace_failed.unwrap_or_else(|| ReplaceFailed::default_for(draft.server.as_ref()))
 }
 
-fn node_name(draft: &Draft, host: &Host) -> Result<NodeName, ConfigError> {
+fn node_name(draft: &ConfigBuilder, host: &Host) -> Result<NodeName, ConfigError> {
     if let Some(name) = &draft.node_name {
         return Ok(name.clone());
     }
@@ -147,7 +147,7 @@ fn node_name(draft: &Draft, host: &Host) -> Result<NodeName, ConfigError> {
     })
 }
 
-fn state_dir(draft: &Draft, host: &Host) -> Result<PathBuf, ConfigError> {
+fn state_dir(draft: &ConfigBuilder, host: &Host) -> Result<PathBuf, ConfigError> {
     draft.state_dir.clone().or_else(|| host.state_dir()).ok_or_else(|| {
         ConfigError::Together(
             "no default state directory: neither HOME nor XDG_STATE_HOME is set; give --state-dir DIR"
@@ -156,7 +156,7 @@ fn state_dir(draft: &Draft, host: &Host) -> Result<PathBuf, ConfigError> {
     })
 }
 
-fn retry_join(draft: &Draft) -> Result<Vec<Spec>, ConfigError> {
+fn retry_join(draft: &ConfigBuilder) -> Result<Vec<Spec>, ConfigError> {
     let mut specs = draft.retry_join.clone();
     if !draft.join.is_empty() {
         let listed = Spec::of_addrs(&draft.join);
@@ -166,11 +166,11 @@ fn retry_join(draft: &Draft) -> Result<Vec<Spec>, ConfigError> {
 }
 
 /// Returns the policy on bootstrapping. `--cluster-id` implies `--join-only`, so it takes precedence.
-fn admission(draft: &Draft) -> Admission {
+fn admission(draft: &ConfigBuilder) -> BootstrapPolicy {
     match (draft.cluster_id, draft.join_only) {
-        (Some(id), _) => Admission::Only(id),
-        (None, true) => Admission::JoinOnly,
-        (None, false) => Admission::Found,
+        (Some(id), _) => BootstrapPolicy::Only(id),
+        (None, true) => BootstrapPolicy::JoinOnly,
+        (None, false) => BootstrapPolicy::Found,
     }
 }
 
@@ -187,17 +187,17 @@ mod tests {
     const ID: &str = "0191b3a0-0000-7000-8000-000000000001";
 
     #[test]
-    fn the_founding_is_narrowed() {
+    fn bootstrap_flags_restrict_founders_and_policy() {
         let config = resolve([("founders", ID), ("seed-gate", "strict")]).unwrap();
-        assert_eq!(config.terms().map(|terms| terms.expect()), Some(1));
-        assert_eq!((config.seed_gate, config.admission), (SeedGate::Strict, Admission::Found));
+        assert_eq!(config.terms().map(|expectation| expectation.expect()), Some(1));
+        assert_eq!((config.seed_gate, config.admission), (SeedGate::Strict, BootstrapPolicy::Found));
         let joins = |flags: &[(&str, &str)]| resolve(flags.iter().copied()).unwrap().admission;
         // All servers can share one config file: the count describes the cluster, not this node.
-        assert_eq!(joins(&[("join-only", "true"), ("bootstrap-expect", "3")]), Admission::JoinOnly);
+        assert_eq!(joins(&[("join-only", "true"), ("bootstrap-expect", "3")]), BootstrapPolicy::JoinOnly);
         let alone = [("join-only", "true"), ("bootstrap-expect", "1"), ("join", "10.0.0.1")];
-        assert_eq!(joins(&alone), Admission::JoinOnly);
-        assert_eq!(joins(&[("join-only", "false")]), Admission::Found);
-        let only = Admission::Only(ID.parse().unwrap());
+        assert_eq!(joins(&alone), BootstrapPolicy::JoinOnly);
+        assert_eq!(joins(&[("join-only", "false")]), BootstrapPolicy::Found);
+        let only = BootstrapPolicy::Only(ID.parse().unwrap());
         assert_eq!(joins(&[("cluster-id", ID), ("join-only", "true")]), only);
         assert_eq!(
             resolve([("join-only", "maybe")]).unwrap_err(),
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn an_api_for_others_needs_a_token_file() {
+    fn non_loopback_api_requires_token_file() {
         let guarded = |http: &str| resolve([("http", http), ("http-token-file", "/t")]).is_ok();
         let open = |http: &str| resolve([("http", http)]).is_ok();
         for http in ["127.0.0.1:1", "127.9.9.9:1", "[::1]:1", "[::ffff:127.0.0.1]:1", "unix:/x"] {
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_printed_configuration_holds_no_secret() {
+    fn debug_output_contains_no_secrets() {
         let spec = "provider=aws tag_key=a tag_value=b access_key_id=AKIA secret_access_key=hush-hush";
         // A build without the AWS provider rejects the spec, and its error must not leak the secret either.
         let config = resolve([("retry-join", spec), ("http-token-file", "/t")]);
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_given_is_a_whole_configuration() {
+    fn defaults_form_a_valid_configuration() {
         let config = resolve([]).unwrap();
         assert_eq!(config.cluster.as_str(), "chronik");
         assert_eq!(config.node_name.as_str(), "box");
@@ -243,35 +243,36 @@ mod tests {
         assert_eq!(config.state_dir, PathBuf::from("/home/me/.local/state/chronik-agent"));
         assert_eq!(config.bootstrap_expect, None);
         assert!(config.retry_join.is_empty());
-        let draft = Config::new(Draft::default(), &host()).unwrap();
+        let draft = Config::new(ConfigBuilder::default(), &host()).unwrap();
         assert_eq!(format!("{draft:?}"), format!("{config:?}"), "a draft has the same defaults");
     }
 
     #[test]
-    fn a_draft_is_held_to_the_rules_of_the_command_line() {
+    fn builder_is_validated_like_the_command_line() {
         let exposed = vec![HttpAddr::Tcp("10.0.0.1:1".parse().unwrap())];
-        let error = Config::new(Draft { http: exposed, ..Draft::default() }, &host()).unwrap_err();
+        let error =
+            Config::new(ConfigBuilder { http: exposed, ..ConfigBuilder::default() }, &host()).unwrap_err();
         assert!(error.to_string().starts_with("--http 10.0.0.1:1 is not a loopback address"), "{error}");
         let join = vec!["10.0.0.1:0".parse().unwrap()];
-        let error = Config::new(Draft { join, ..Draft::default() }, &host()).unwrap_err();
+        let error = Config::new(ConfigBuilder { join, ..ConfigBuilder::default() }, &host()).unwrap_err();
         let expected =
             "--join: provider=static: addrs: `10.0.0.1:0` has a bad port: a port is a number from 1 to 65535";
         assert_eq!(error.to_string(), expected);
     }
 
     #[test]
-    fn the_host_s_name_and_directory_are_taken_unless_others_are_given() {
-        let draft = || Draft { node_name: Some("n1".parse().unwrap()), ..Draft::default() };
+    fn node_name_and_state_dir_default_from_host() {
+        let draft = || ConfigBuilder { node_name: Some("n1".parse().unwrap()), ..ConfigBuilder::default() };
         let bad_name = Host { name: "\n".to_owned(), ..host() };
         assert_eq!(Config::new(draft(), &bad_name).unwrap().node_name.as_str(), "n1");
-        let error = Config::new(Draft::default(), &bad_name).unwrap_err().to_string();
+        let error = Config::new(ConfigBuilder::default(), &bad_name).unwrap_err().to_string();
         assert_eq!(error, "the host's name \"\\n\" cannot be a node name: give one with --node-name");
-        let elsewhere = Draft { state_dir: Some("/s".into()), ..Draft::default() };
+        let elsewhere = ConfigBuilder { state_dir: Some("/s".into()), ..ConfigBuilder::default() };
         assert_eq!(Config::new(elsewhere, &host()).unwrap().state_dir, PathBuf::from("/s"));
     }
 
     #[test]
-    fn the_state_dir_follows_who_runs_the_agent() {
+    fn default_state_dir_depends_on_user() {
         let xdg = Some(PathBuf::from("/xdg"));
         let user = Host { xdg_state_home: xdg, ..host() };
         assert_eq!(user.state_dir(), Some("/xdg/chronik-agent".into()));
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_addresses_to_join_are_refused() {
+    fn rejects_too_many_join_addresses() {
         let addrs: Vec<_> = (1..=257).map(|port| format!("10.0.0.1:{port}")).collect();
         let error = resolve(addrs.iter().map(|addr| ("join", addr.as_str()))).unwrap_err();
         let expected =
@@ -292,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_brings_its_endpoints_where_they_are_not_given() {
+    fn server_kind_supplies_default_endpoints() {
         let endpoints = |flags: &[(&str, &str)]| {
             let config = resolve(flags.iter().copied()).unwrap();
             config.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
@@ -316,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn join_is_one_more_spec() {
+    fn join_flag_adds_a_static_provider() {
         let flags = [("retry-join", "10.0.0.9"), ("join", "10.0.0.1"), ("join", "10.0.0.2:9")];
         let specs = resolve(flags).unwrap().seed_specs();
         assert_eq!(
@@ -326,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_spec_is_named_by_its_place() {
+    fn invalid_spec_is_identified_by_position() {
         let error =
             resolve([("retry-join", "10.0.0.9"), ("retry-join", "provider=sttic addrs=a")]).unwrap_err();
         let expected = "--retry-join number 2: unknown provider `sttic`";
@@ -334,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn every_message_names_flag_value_and_remedy() {
+    fn errors_name_flag_value_and_fix() {
         for (flag, value, expected) in [
             (
                 "cluster",
@@ -366,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_go_together_is_refused() {
+    fn rejects_conflicting_flags() {
         for (flags, expected) in [
             (
                 vec![("bootstrap-expect", "1"), ("join", "10.0.0.1")],

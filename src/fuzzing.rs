@@ -15,7 +15,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_comes_is_read_or_refused() {
+    fn record_corpus_replays_without_panic() {
         replay::replay("record", record);
     }
 }

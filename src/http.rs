@@ -53,13 +53,13 @@ use tokio::{
 
 pub use self::listener::{BindError, Listener, bind, try_bind};
 use self::{
-    bounds::Capacity,
-    front::Front,
-    listener::Reach,
-    state::{Api, Shared},
-    stopping::Stopping,
+    bounds::ApiConcurrencyLimits,
+    front::ApiMiddleware,
+    listener::ListenerExposure,
+    state::{Api, SharedApiState},
+    stopping::ApiShutdownSignal,
 };
-use crate::{configuration::Configuration, descriptors, handle::Handle};
+use crate::{configuration::LiveConfig, descriptors, handle::Handle};
 
 pub use crate::compat::http::*;
 
@@ -71,22 +71,22 @@ pub use crate::compat::http::*;
 pub async fn serve(
     listeners: Vec<Listener>,
     handle: Handle,
-    configuration: Configuration,
+    configuration: LiveConfig,
     shutdown: impl Future<Output = ()>,
 ) {
     let (stop, stopping) = watch::channel(false);
-    let stopping = Stopping::new(stopping);
-    let capacity = Capacity::of(descriptors::allowed());
-    let shared = Arc::new(Shared::new(configuration, capacity, stopping.clone()));
-    let front = Arc::new(Front::new(Api { handle: handle.into(), shared }));
+    let stopping = ApiShutdownSignal::new(stopping);
+    let capacity = ApiConcurrencyLimits::from_fd_limit(descriptors::soft_limit());
+    let shared = Arc::new(SharedApiState::new(configuration, capacity, stopping.clone()));
+    let front = Arc::new(ApiMiddleware::new(Api { handle: handle.into(), shared }));
     let places = || Arc::new(Semaphore::new(capacity.connections));
     let (local, exposed) = (places(), places());
     let mut loops = JoinSet::new();
     for listener in listeners {
         tracing::info!(at = %listener.addr(), "the API is listening");
-        let places = match listener.reach() {
-            Reach::Local => &local,
-            Reach::Exposed => &exposed,
+        let places = match listener.exposure() {
+            ListenerExposure::Local => &local,
+            ListenerExposure::Exposed => &exposed,
         };
         loops.spawn(server::accept(listener, front.clone(), places.clone(), stopping.clone()));
     }

@@ -20,19 +20,21 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Exit code for a usage or configuration error: EX_USAGE in sysexits.h. Clap's default, 2, means "nothing matched"
 /// here.
-const USAGE: u8 = 64;
+const EXIT_USAGE: u8 = 64;
 
 /// Length limit of a line in an error message, which may quote an oversized value.
-const LINE_MAX: usize = 4000;
+const MAX_ERROR_LINE_LEN: usize = 4000;
 
 fn main() -> ExitCode {
     let invocation = match Invocation::read() {
         Ok(invocation) => invocation,
-        Err(error) if error.use_stderr() && error.to_string().len() > LINE_MAX => return fail(&error, USAGE),
+        Err(error) if error.use_stderr() && error.to_string().len() > MAX_ERROR_LINE_LEN => {
+            return fail(&error, EXIT_USAGE);
+        }
         Err(error) => {
             // If standard output or error is closed, there is nothing left to do.
             error.print().ok();
-            return if error.use_stderr() { USAGE.into() } else { ExitCode::SUCCESS };
+            return if error.use_stderr() { EXIT_USAGE.into() } else { ExitCode::SUCCESS };
         }
     };
     match invocation {
@@ -46,15 +48,15 @@ fn run_agent(options: Options) -> ExitCode {
     let read = Sources::read(options, Host::here()).and_then(|sources| Ok((sources.config()?, sources)));
     let (config, sources) = match read {
         Ok(read) => read,
-        Err(error) => return fail(&error, USAGE),
+        Err(error) => return fail(&error, EXIT_USAGE),
     };
     // The agent reads the token again later. This read only catches a mistake before anything starts.
     if let Some(Err(error)) = config.http_token_file.as_deref().map(Token::read) {
-        return fail(&error, USAGE);
+        return fail(&error, EXIT_USAGE);
     }
     if check {
         sources.warnings().iter().for_each(|warning| warn(warning));
-        return print_plan(&config);
+        return run_config_check(&config);
     }
     // The agent sets the mode of each of its files and sockets. The umask covers any that a library creates.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
@@ -82,14 +84,14 @@ fn run_agent(options: Options) -> ExitCode {
         }
         Err(error) => {
             tracing::error!("the agent is exiting: {error}");
-            if error.is_of_configuration() { USAGE.into() } else { ExitCode::FAILURE }
+            if error.is_of_configuration() { EXIT_USAGE.into() } else { ExitCode::FAILURE }
         }
     };
     log.flush();
     code
 }
 
-fn print_plan(config: &Config) -> ExitCode {
+fn run_config_check(config: &Config) -> ExitCode {
     let interfaces = match advertise::interfaces() {
         Ok(interfaces) => interfaces,
         Err(error) => {
@@ -99,22 +101,22 @@ fn print_plan(config: &Config) -> ExitCode {
     let advertised = advertise::choose(config.advertise.as_ref(), config.bind, &interfaces);
     match advertised.as_ref().map(|advertised| agent::check_metadata(config, advertised.addr)) {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => return fail(&error, USAGE),
-        Err(error) => return fail(error, USAGE),
+        Ok(Err(error)) => return fail(&error, EXIT_USAGE),
+        Err(error) => return fail(error, EXIT_USAGE),
     }
     for spec in &config.retry_join {
         if let Err(error) = spec.connect(DEFAULT_GOSSIP_PORT) {
-            return fail(&format_args!("--retry-join {spec}: {error}"), USAGE);
+            return fail(&format_args!("--retry-join {spec}: {error}"), EXIT_USAGE);
         }
     }
     if let Some(Err(error)) = config.encrypt_key_file.as_deref().map(key_file::read) {
-        return fail(&error, USAGE);
+        return fail(&error, EXIT_USAGE);
     }
     let files = rehearsal::check_files(config);
     files.warnings.iter().for_each(|warning| warn(warning));
     if !files.errors.is_empty() {
         files.errors.iter().for_each(|error| report(error));
-        return USAGE.into();
+        return EXIT_USAGE.into();
     }
     if write!(io::stdout(), "{}", plan(config, &advertised)).is_err() {
         return ExitCode::FAILURE;
@@ -153,7 +155,7 @@ fn run_command(command: AnyCommand) -> ExitCode {
             | CliError::Token(_)
             | CliError::NoCommand(_)
             | CliError::Exec(ExecError::Usage(_))),
-        ) => fail(&error, USAGE),
+        ) => fail(&error, EXIT_USAGE),
         // A closed pipe is not an error, as in `chronik-agent members | head -1`.
         Err(CliError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => fail(&error, 1),
@@ -186,7 +188,8 @@ fn warn(warning: &dyn Display) {
 fn report(message: &dyn Display) {
     // The message may quote text from another host, so control characters are escaped.
     let message = message.to_string();
-    let lines: Vec<_> = message.lines().map(|line| abridged(&shown(line), LINE_MAX).into_owned()).collect();
+    let lines: Vec<_> =
+        message.lines().map(|line| abridged(&shown(line), MAX_ERROR_LINE_LEN).into_owned()).collect();
     // If standard error is closed, there is nothing left to do.
     writeln!(io::stderr(), "chronik-agent: {}", lines.join("\n")).ok();
 }

@@ -10,12 +10,12 @@ use std::{
 
 use tracing::Level;
 
-use crate::{choice::Choice, membership::MemberStatus, node::NodeId};
+use crate::{choice::StringEnum, membership::MemberStatus, node::NodeId};
 
 /// Maximum number of names in one message; the rest appear as "and N more".
-const MOST_NAMES: usize = 10;
+const MAX_NAMES: usize = 10;
 /// Number of notices kept in the history, enough for a night of incidents.
-const KEPT: usize = 256;
+const HISTORY_CAPACITY: usize = 256;
 
 /// The event type of a notice, as named in logs and in `--on`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -42,7 +42,7 @@ pub enum EventName {
     ProviderBack,
 }
 
-impl Choice for EventName {
+impl StringEnum for EventName {
     const ALL: &'static [Self] = &[
         Self::MemberJoined,
         Self::MemberLeft,
@@ -100,8 +100,8 @@ pub struct NoticeRow {
     pub remedy: &'static str,
 }
 
-const fn row(event: EventName, level: Level, sentence: &'static str, remedy: &'static str) -> NoticeRow {
-    NoticeRow { event, level, sentence, remedy }
+const fn row(event: EventName, level: Level, message: &'static str, remedy: &'static str) -> NoticeRow {
+    NoticeRow { event, level, sentence: message, remedy }
 }
 
 /// Notice that members joined.
@@ -111,22 +111,22 @@ pub(crate) const LEFT: NoticeRow = row(EventName::MemberLeft, Level::INFO, "{nam
 /// Notice that members were declared failed.
 pub(crate) const FAILED: NoticeRow = row(EventName::MemberFailed, Level::INFO, "{names} failed", "");
 /// Suggested fix when agents are down.
-const START_AGENTS: &str = "run `systemctl start chronik-agent` on {hosts}, and start the server there";
+const START_AGENTS_FIX: &str = "run `systemctl start chronik-agent` on {hosts}, and start the server there";
 /// Suggested fix when servers are unresponsive but their agents are alive.
-const START_SERVERS: &str = "start the server on {hosts}, or restart it if it is already running";
+const START_SERVERS_FIX: &str = "start the server on {hosts}, or restart it if it is already running";
 /// Message for unavailable voters while quorum holds.
-const VOTES_MISSING: &str =
+const VOTER_UNAVAILABLE_MESSAGE: &str =
     "voter unavailable: {names}; {alive} of {voters} voters are alive, and {required} are needed";
 /// Message for lost quorum.
-const MAJORITY_MISSING: &str =
+const QUORUM_LOST_MESSAGE: &str =
     "quorum is lost without {names}: {alive} of {voters} voters are alive, and {required} are needed";
 
 /// Notice that voters are unavailable while quorum holds.
 pub(crate) const VOTER_FAILED: NoticeRow =
-    row(EventName::VoterFailed, Level::WARN, VOTES_MISSING, START_AGENTS);
+    row(EventName::VoterFailed, Level::WARN, VOTER_UNAVAILABLE_MESSAGE, START_AGENTS_FIX);
 /// Notice that voters are unavailable although their agents are all alive.
-pub(crate) const VOTER_SILENT: NoticeRow =
-    row(EventName::VoterFailed, Level::WARN, VOTES_MISSING, START_SERVERS);
+pub(crate) const VOTER_SERVER_UNRESPONSIVE: NoticeRow =
+    row(EventName::VoterFailed, Level::WARN, VOTER_UNAVAILABLE_MESSAGE, START_SERVERS_FIX);
 /// Notice that a voter's server has lost its data.
 pub(crate) const VOTER_DATA_LOST: NoticeRow =
     row(EventName::VoterFailed, Level::WARN, "the server of {names} has lost its data", "{fix}");
@@ -134,17 +134,17 @@ pub(crate) const VOTER_DATA_LOST: NoticeRow =
 pub(crate) const QUORUM_DATA_LOST: NoticeRow = row(
     EventName::QuorumLost,
     Level::ERROR,
-    MAJORITY_MISSING,
+    QUORUM_LOST_MESSAGE,
     "a voter has lost its data, so run `chronik-agent status` and follow its advice",
 );
 /// Notice that quorum is lost.
 pub(crate) const QUORUM_LOST: NoticeRow =
-    row(EventName::QuorumLost, Level::ERROR, MAJORITY_MISSING, START_AGENTS);
+    row(EventName::QuorumLost, Level::ERROR, QUORUM_LOST_MESSAGE, START_AGENTS_FIX);
 /// Notice that quorum is lost although the missing voters' agents are all alive.
-pub(crate) const QUORUM_SILENT: NoticeRow =
-    row(EventName::QuorumLost, Level::ERROR, MAJORITY_MISSING, START_SERVERS);
+pub(crate) const QUORUM_LOST_SERVERS_UNRESPONSIVE: NoticeRow =
+    row(EventName::QuorumLost, Level::ERROR, QUORUM_LOST_MESSAGE, START_SERVERS_FIX);
 /// Notice that this node cannot see a quorum because it is cut off from the other members.
-pub(crate) const QUORUM_UNSEEN: NoticeRow = row(
+pub(crate) const QUORUM_NOT_VISIBLE: NoticeRow = row(
     EventName::QuorumLost,
     Level::ERROR,
     "cannot see a quorum: this agent has no contact with {names}",
@@ -158,7 +158,7 @@ pub(crate) const QUORUM_UNKNOWN: NoticeRow = row(
     "run `chronik-agent bootstrap` and follow its advice",
 );
 /// Notice that quorum is restored.
-pub(crate) const QUORUM_BACK: NoticeRow = row(
+pub(crate) const QUORUM_RESTORED: NoticeRow = row(
     EventName::QuorumBack,
     Level::INFO,
     "quorum is back after {lasted}: {alive} of {voters} voters are alive",
@@ -177,23 +177,23 @@ pub(crate) const PROVIDER_FAILED: NoticeRow = row(
     "fix the cause; the provider is retried automatically, and immediately on `systemctl reload chronik-agent`",
 );
 /// Notice that a seed provider has recovered.
-pub(crate) const PROVIDER_BACK: NoticeRow =
+pub(crate) const PROVIDER_RECOVERED: NoticeRow =
     row(EventName::ProviderBack, Level::INFO, "provider {provider} answers again after {lasted}", "");
 
 /// All notice templates, in the order in which the documentation lists them.
 pub const NOTICES: &[NoticeRow] = &[
     QUORUM_LOST,
-    QUORUM_SILENT,
+    QUORUM_LOST_SERVERS_UNRESPONSIVE,
     QUORUM_DATA_LOST,
-    QUORUM_UNSEEN,
+    QUORUM_NOT_VISIBLE,
     QUORUM_UNKNOWN,
-    QUORUM_BACK,
+    QUORUM_RESTORED,
     VOTER_FAILED,
-    VOTER_SILENT,
+    VOTER_SERVER_UNRESPONSIVE,
     VOTER_DATA_LOST,
     CONFLICT,
     PROVIDER_FAILED,
-    PROVIDER_BACK,
+    PROVIDER_RECOVERED,
     FAILED,
     LEFT,
     JOINED,
@@ -260,19 +260,30 @@ impl Notice {
         more: &[(&str, String)],
     ) -> Self {
         subjects.sort_by(|one, other| one.name.cmp(&other.name));
-        let names = names(subjects.iter().map(|subject| match subject.remark {
+        let names = join_names(subjects.iter().map(|subject| match subject.remark {
             "" => subject.name.clone(),
             remark => format!("{} ({remark})", subject.name),
         }));
-        let hosts = self::names(subjects.iter().map(|subject| subject.name.clone()));
+        let hosts = join_names(subjects.iter().map(|subject| subject.name.clone()));
         let mut values = vec![("names", names), ("hosts", hosts)];
         if let Some(Tally { voters, alive, required }) = tally {
             let counts = [("voters", voters), ("alive", alive), ("required", required)];
             values.extend(counts.map(|(name, count)| (name, count.to_string())));
         }
         values.extend_from_slice(more);
-        let (sentence, remedy) = (filled(row.sentence, &values), filled(row.remedy, &values));
-        Self { number: 0, event: row.event, level: row.level, at, since, subjects, tally, sentence, remedy }
+        let (message, remedy) =
+            (fill_placeholders(row.sentence, &values), fill_placeholders(row.remedy, &values));
+        Self {
+            number: 0,
+            event: row.event,
+            level: row.level,
+            at,
+            since,
+            subjects,
+            tally,
+            sentence: message,
+            remedy,
+        }
     }
 
     /// Returns the message, followed by the suggested fix if there is one.
@@ -286,7 +297,7 @@ impl Notice {
     /// Logs the notice. `since` is the formatted wall-clock time at which the condition began.
     pub(crate) fn log(&self, since: &str) {
         let (event, line) = (self.event.word(), self.line());
-        let who = names(self.subjects.iter().map(|subject| subject.name.clone()));
+        let who = join_names(self.subjects.iter().map(|subject| subject.name.clone()));
         let who = Some(who).filter(|who| !who.is_empty());
         let (voters, alive) = (self.tally.map(|tally| tally.voters), self.tally.map(|tally| tally.alive));
         macro_rules! say {
@@ -304,7 +315,7 @@ impl Notice {
 }
 
 /// Replaces the `{name}` placeholders in `text`. Uses a single pass, because a value may itself contain braces.
-fn filled(text: &str, values: &[(&str, String)]) -> String {
+fn fill_placeholders(text: &str, values: &[(&str, String)]) -> String {
     let mut filled = String::with_capacity(text.len());
     let mut pieces = text.split('{');
     filled.push_str(pieces.next().unwrap_or_default());
@@ -317,11 +328,11 @@ fn filled(text: &str, values: &[(&str, String)]) -> String {
     filled
 }
 
-fn names(all: impl Iterator<Item = String>) -> String {
+fn join_names(all: impl Iterator<Item = String>) -> String {
     let all: Vec<String> = all.collect();
-    let mut text = all.iter().take(MOST_NAMES).cloned().collect::<Vec<_>>().join(", ");
-    if all.len() > MOST_NAMES {
-        write!(text, " and {} more", all.len() - MOST_NAMES).expect("writing to a text cannot fail");
+    let mut text = all.iter().take(MAX_NAMES).cloned().collect::<Vec<_>>().join(", ");
+    if all.len() > MAX_NAMES {
+        write!(text, " and {} more", all.len() - MAX_NAMES).expect("writing to a text cannot fail");
     }
     text
 }
@@ -329,14 +340,14 @@ fn names(all: impl Iterator<Item = String>) -> String {
 /// The latest notices, oldest first.
 #[derive(Debug, Clone, Default)]
 pub struct History {
-    kept: VecDeque<Arc<Notice>>,
+    notices: VecDeque<Arc<Notice>>,
     last: u64,
     /// Total number of notices per event type.
     counts: BTreeMap<EventName, u64>,
     /// Start of the current loss of quorum, as reported in its notice.
-    lost: Option<Instant>,
+    quorum_lost_since: Option<Instant>,
     /// Total duration of earlier losses of quorum.
-    away: Duration,
+    past_outage_total: Duration,
 }
 
 impl History {
@@ -352,12 +363,13 @@ impl History {
 
     /// Returns the total time spent without quorum, including any current outage.
     pub fn quorum_away(&self, now: Instant) -> Duration {
-        self.away + self.lost.map_or(Duration::ZERO, |lost| now.saturating_duration_since(lost))
+        self.past_outage_total
+            + self.quorum_lost_since.map_or(Duration::ZERO, |lost| now.saturating_duration_since(lost))
     }
 
     /// Returns the retained notices whose sequence number is greater than `number`.
     pub fn after(&self, number: u64) -> impl Iterator<Item = &Arc<Notice>> {
-        self.kept.iter().filter(move |notice| notice.number > number)
+        self.notices.iter().filter(move |notice| notice.number > number)
     }
 
     /// Assigns the next sequence number to a notice and stores it, dropping the oldest one if the history is full.
@@ -365,15 +377,15 @@ impl History {
         self.last += 1;
         *self.counts.entry(notice.event).or_default() += 1;
         if notice.event == EventName::QuorumLost {
-            self.lost = Some(notice.since);
+            self.quorum_lost_since = Some(notice.since);
         } else if notice.event == EventName::QuorumBack {
-            self.away = self.quorum_away(notice.at);
-            self.lost = None;
+            self.past_outage_total = self.quorum_away(notice.at);
+            self.quorum_lost_since = None;
         }
-        if self.kept.len() == KEPT {
-            self.kept.pop_front();
+        if self.notices.len() == HISTORY_CAPACITY {
+            self.notices.pop_front();
         }
-        self.kept.push_back(Arc::new(Notice { number: self.last, ..notice }));
+        self.notices.push_back(Arc::new(Notice { number: self.last, ..notice }));
     }
 }
 
@@ -382,29 +394,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_take_the_places_of_their_names() {
+    fn fills_placeholders_once_and_truncates_name_lists() {
         let values = [("a", "{b}".to_owned()), ("b", "2".to_owned())];
-        assert_eq!(filled("{a} and {b}: `x`", &values), "{b} and 2: `x`");
+        assert_eq!(fill_placeholders("{a} and {b}: `x`", &values), "{b} and 2: `x`");
         let many = (1..=12).map(|number| format!("n{number}"));
-        assert_eq!(names(many), "n1, n2, n3, n4, n5, n6, n7, n8, n9, n10 and 2 more");
+        assert_eq!(join_names(many), "n1, n2, n3, n4, n5, n6, n7, n8, n9, n10 and 2 more");
     }
 
     #[test]
-    fn the_time_without_a_majority_is_the_sum_of_all_such_times() {
+    fn time_without_quorum_sums_all_outages() {
         #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         let mut history = History::default();
         let mut told = |row, at, since| history.add(Notice::new(row, (at, since), vec![], None, &[]));
         told(&QUORUM_LOST, at(12), at(10));
-        told(&QUORUM_BACK, at(20), at(20));
+        told(&QUORUM_RESTORED, at(20), at(20));
         told(&QUORUM_LOST, at(31), at(30));
         assert_eq!(history.quorum_away(at(33)), Duration::from_secs(13));
         assert_eq!((history.count(EventName::QuorumLost), history.count(EventName::Conflict)), (2, 0));
     }
 
     #[test]
-    fn each_event_has_a_row() {
+    fn every_event_has_notice_template() {
         for event in EventName::ALL {
             assert!(NOTICES.iter().any(|row| row.event == *event), "{event:?}");
         }

@@ -26,19 +26,19 @@ mod seen;
 mod zookeeper;
 
 pub use self::{
-    belonging::{Belonging, adopted},
+    belonging::{ClusterMatch, adopted},
     client::{
         tls::TlsFiles,
         url::{Schemes, Url},
     },
     driver::{
-        Answer, Ask, Changing, DataError, DataPlace, Driver, Identity, Lack, MemberChange, ServerMember,
-        Sight,
+        DataError, Driver, Identity, MemberChange, ServerChangeFuture, ServerDataDirs, ServerMember,
+        ServerPollFuture, ServerPollResult, StartBlockerFuture, UpMembersFuture,
     },
-    fault::{AskError, Fault},
+    fault::{Fault, ServerRequestError},
     flag::ServerFlag,
     health::{LocalServerState, MemberHealth, Replication},
-    kind::{DataWords, DefaultEndpoint, Facts, Kind, Recovery},
-    seen::{Leader, Seen, SeenMember, SeenWait},
+    kind::{DefaultEndpoint, Kind, LogDirSettings, Recovery, ServerKindProperties},
+    seen::{Leader, PolledMemberStatus, PolledServerStatus, WaitingServerStatus},
 };
 pub(crate) use self::{health::ServerHealth, preflight::check_files, program::run as run_program};

@@ -12,22 +12,22 @@ use chronik_providers::Instance;
 
 use crate::{
     bootstrap::{Attestation, Status},
-    budget::Use,
+    budget::QuotaUsage,
     membership::{Member, Membership},
     node::{ClusterName, Epoch, NodeId},
     notice::History,
     quorum::Quorum,
-    servers::Seen,
+    servers::PolledServerStatus,
 };
 
 pub use crate::compat::snapshot::*;
-pub use crate::{counters::Counters, wire::Secrecy};
+pub use crate::{counters::Counters, wire::EncryptionStatus};
 
 /// The agent version of each member that reports one. Published separately from [`Snapshot`], a public struct that
 /// cannot gain fields.
-pub(crate) type Versions = BTreeMap<NodeId, Arc<str>>;
+pub(crate) type MemberVersions = BTreeMap<NodeId, Arc<str>>;
 
-/// The voters whose agents have confirmed that their server lost its data. Published separately, like [`Versions`].
+/// The voters whose agents have confirmed that their server lost its data. Published separately, like [`MemberVersions`].
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LostVoters {
     pub(crate) confirmed: BTreeSet<NodeId>,
@@ -60,7 +60,7 @@ impl LostVoters {
 #[derive(Debug)]
 pub struct Snapshot {
     /// Facts that do not change while the agent runs.
-    pub about: Arc<About>,
+    pub about: Arc<AgentStartupInfo>,
     /// The gossip members.
     pub membership: Arc<Membership>,
     /// The quorum status of the cluster.
@@ -70,17 +70,17 @@ pub struct Snapshot {
     /// The latest result from each seed provider.
     pub discovery: Arc<Discovery>,
     /// The observed state of the local server, if a driver polls it.
-    pub server: Option<Arc<Seen>>,
+    pub server: Option<Arc<PolledServerStatus>>,
     /// Counters for metrics and diagnosis.
     pub counters: Counters,
     /// Limits on the resources that peers may consume, and their current usage.
-    pub budgets: Vec<Use>,
+    pub budgets: Vec<QuotaUsage>,
     /// Statistics on writes of the node's persistent state.
-    pub writes: Writes,
+    pub writes: StateWriteStats,
     /// Recent notices for operators.
     pub notices: Arc<History>,
     /// The gossip encryption status.
-    pub encryption: Secrecy,
+    pub encryption: EncryptionStatus,
     /// True once this node has been in contact with another one.
     pub joined: bool,
     /// True while the agent is leaving the cluster.
@@ -98,7 +98,7 @@ impl Snapshot {
 
 /// Facts that do not change while the agent runs.
 #[derive(Debug)]
-pub struct About {
+pub struct AgentStartupInfo {
     /// This node's id.
     pub id: NodeId,
     /// The start counter of this node; it increases with every restart.
@@ -153,7 +153,7 @@ pub(crate) fn printable_time(time: SystemTime) -> SystemTime {
 
 /// Statistics on writes of the node's persistent state since the agent started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Writes {
+pub struct StateWriteStats {
     /// Number of finished writes, including failed ones.
     pub ended: u64,
     /// Number of failed writes.

@@ -3,54 +3,54 @@
 use std::time::Duration;
 
 use crate::{
-    awaiting::within,
-    cluster::{all_say, loopback, start},
-    running::{Agent, over_unix},
+    awaiting::poll_until,
+    cluster::{all_list_members, loopback, start},
+    running::{AgentProcess, request_over_unix},
 };
 
-const BOUND: Duration = Duration::from_secs(5);
-const BOTH: [(&str, &str); 2] = [("a", "alive"), ("b", "alive")];
+const TIMEOUT: Duration = Duration::from_secs(5);
+const BOTH_ALIVE: [(&str, &str); 2] = [("a", "alive"), ("b", "alive")];
 
-fn addr(agent: &Agent) -> String {
+fn addr(agent: &AgentProcess) -> String {
     agent.get("/v1/self").json()["addr"].as_str().unwrap().to_owned()
 }
 
 #[test]
-fn a_cluster_on_ipv6() {
+fn cluster_forms_over_ipv6() {
     let a = start("a", "[::1]:0", &[]);
     assert!(addr(&a).starts_with("[::1]:"), "{}", addr(&a));
     let b = start("b", "[::1]:0", &["--join", &addr(&a)]);
     let c = start("c", "[::1]:0", &["--join", &addr(&a)]);
-    within(BOUND, || all_say([&a, &b, &c], &[("a", "alive"), ("b", "alive"), ("c", "alive")]));
+    poll_until(TIMEOUT, || all_list_members([&a, &b, &c], &[("a", "alive"), ("b", "alive"), ("c", "alive")]));
 }
 
 #[test]
-fn one_socket_for_both_families_reaches_both() {
+fn dual_stack_socket_reaches_ipv4_and_ipv6_peers() {
     let both = start("both", "[::]:0", &["--advertise", "[::1]"]);
     let four = start("four", &loopback().to_string(), &[]);
     let six = start("six", "[::1]:0", &["--join", &addr(&both)]);
     // `four` does not join: it has IPv4 alone, and could not answer `both` at the IPv6 address that `both` advertises.
-    within(BOUND, || all_say([&both, &six], &[("both", "alive"), ("six", "alive")]));
+    poll_until(TIMEOUT, || all_list_members([&both, &six], &[("both", "alive"), ("six", "alive")]));
     drop((four, six));
     let four = start("four", &loopback().to_string(), &[]);
     let mapped = start("mapped", "[::]:0", &["--advertise", "127.0.0.1", "--join", &addr(&four)]);
-    within(BOUND, || all_say([&four, &mapped], &[("four", "alive"), ("mapped", "alive")]));
+    poll_until(TIMEOUT, || all_list_members([&four, &mapped], &[("four", "alive"), ("mapped", "alive")]));
     assert!(addr(&mapped).starts_with("127.0.0.1:"), "{}", addr(&mapped));
 }
 
 #[test]
-fn an_interface_and_a_network_pick_the_address() {
+fn advertise_accepts_interface_name_or_network() {
     let a = start("a", "0.0.0.0:0", &["--advertise", "lo"]);
     assert!(addr(&a).starts_with("127.0.0.1:"), "{}", addr(&a));
     let b = start("b", "0.0.0.0:0", &["--advertise", "127.0.0.0/8", "--join", &addr(&a)]);
     assert!(addr(&b).starts_with("127.0.0.1:"), "{}", addr(&b));
     let why = b.get("/v1/self").json()["addr_because"].clone();
     assert_eq!(why, "the address of lo in 127.0.0.0/8, as --advertise says");
-    within(BOUND, || all_say([&a, &b], &BOTH));
+    poll_until(TIMEOUT, || all_list_members([&a, &b], &BOTH_ALIVE));
 }
 
 #[test]
-fn the_agents_own_address_among_the_seeds_is_no_join() {
+fn own_address_in_seeds_does_not_count_as_join() {
     let own = loopback().to_string();
     let a = start("a", "0.0.0.0:0", &["--advertise", "lo", "--log-level", "debug"]);
     let answer = a.post("/v1/join", &format!("{{\"addrs\":[\"{}\"]}}", addr(&a))).json();
@@ -63,15 +63,15 @@ fn the_agents_own_address_among_the_seeds_is_no_join() {
 }
 
 #[test]
-fn the_api_over_a_unix_socket_alone() {
+fn api_is_served_on_unix_socket_only() {
     let a = start("a", &loopback().to_string(), &["--http", "unix:DIR/api.sock"]);
     let path = a.dir.0.join("api.sock").display().to_string();
-    let members = over_unix(&path, "GET /v1/members HTTP/1.1\r\nHost: localhost\r\n").json();
+    let members = request_over_unix(&path, "GET /v1/members HTTP/1.1\r\nHost: localhost\r\n").json();
     assert_eq!(members["members"][0]["name"], "a");
 }
 
 #[test]
-fn two_clusters_with_each_others_seeds_never_merge_and_say_why() {
+fn clusters_with_shared_seeds_never_merge_and_log_why() {
     let (one, other) = (loopback().to_string(), loopback().to_string());
     let debug = ["--log-level", "debug"];
     let a = start("a", &one, &[&debug[..], &["--cluster", "one", "--join", &other]].concat());
@@ -82,14 +82,14 @@ fn two_clusters_with_each_others_seeds_never_merge_and_say_why() {
         )
     };
     for (agent, theirs, there) in [(&a, "other", &other), (&b, "one", &one)] {
-        within(BOUND, || agent.log().contains(&why(theirs)).then_some(()).ok_or_else(|| agent.log()));
+        poll_until(TIMEOUT, || agent.log().contains(&why(theirs)).then_some(()).ok_or_else(|| agent.log()));
         let answer = agent.post("/v1/join", &format!("{{\"addrs\":[\"{there}\"]}}")).json();
         assert_eq!((&answer["joined"], &answer["results"][0]["error"]), (&0.into(), &why(theirs).into()));
     }
-    assert_eq!(all_say([&a], &[("a", "alive")]), Ok(()));
-    assert_eq!(all_say([&b], &[("b", "alive")]), Ok(()));
+    assert_eq!(all_list_members([&a], &[("a", "alive")]), Ok(()));
+    assert_eq!(all_list_members([&b], &[("b", "alive")]), Ok(()));
     // The counters are published once a second.
-    within(BOUND, || match a.get("/v1/info").json()["counters"]["foreign"].as_u64().unwrap() {
+    poll_until(TIMEOUT, || match a.get("/v1/info").json()["counters"]["foreign"].as_u64().unwrap() {
         0 => Err("nothing foreign was counted".to_owned()),
         _ => Ok(()),
     });

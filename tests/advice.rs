@@ -6,18 +6,18 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::{
-    awaiting::within,
-    cluster::{addrs, all_say, start},
-    founding_api::{LOOK, places, seeds, start_alone, wait_until},
+    awaiting::poll_until,
+    cluster::{addrs, all_list_members, start},
+    founding_api::{PEEK_DECISION_PATH, agent_slots, seeds, start_alone, wait_until},
     messages::{check_rows, names_a_command},
-    running::{Agent, Dir, Ended, program, run},
+    running::{AgentProcess, CliOutput, TestDir, agent_command, run},
 };
 
-const BOUND: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The way a message is tested. In the inputs, `ME` stands for the agent's id, `CLUSTER` for its cluster's id, `ID` for
 /// another node's id, and `DIR` for a directory.
-enum Row {
+enum AdviceCoverage {
     /// Flags that the agent rejects with this message, and the alternatives that the message suggests.
     Flags(&'static str, &'static [&'static str]),
     /// A command that fails with this message against a running agent, and the suggested alternatives.
@@ -31,35 +31,35 @@ enum Row {
 }
 
 /// Flags that make the agent only validate its other flags, without starting.
-const CHECK: [&str; 7] =
+const CHECK_FLAGS: [&str; 7] =
     ["--check", "--state-dir", "/nonexistent", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0"];
 const NODE: &str = "0191b3a0-0000-7000-8000-000000000001";
 
 /// Verbs that mark advice when they follow a colon or a semicolon.
-const VERBS: &str = "add allow append ask assign attest bind build change check choose close compare confirm \
+const ADVICE_VERBS: &str = "add allow append ask assign attest bind build change check choose close compare confirm \
     connect continue correct delete drop empty find free give install keep leave let look make mount move \
     name open pass point put raise remove replace report restart retry run say see set specify start stop \
     take try turn use wait write";
 
 /// Returns a fragment of each message, as written in the source, with the way it is tested.
 #[expect(clippy::too_many_lines, reason = "one table")]
-fn rows() -> Vec<(&'static str, Row)> {
-    use Row::{Command, Flags, None, Request, Test};
-    let refusals = || Test("a_refusal_says_why_and_what_to_do");
-    let counted = || Test("who_may_not_be_admitted_is_told_why");
-    let listened = || Test("a_stale_socket_is_replaced_and_a_live_one_is_not");
-    let recovered = || Test("a_lost_majority_is_recovered_by_one_command_and_grows_again");
-    let driven = || Test("whatever_a_server_answers_wrongly_changes_nothing_and_is_said_with_a_remedy");
-    let unasked = || Test("without_a_group_key_nobody_is_admitted_by_himself");
-    let keys = || Test("the_keys_of_a_running_cluster_change_and_no_member_is_called_failed");
-    let file = || Test("a_file_of_keys_is_taken_once_it_is_as_the_refusals_say");
-    let strangers = || Test("an_agent_without_the_key_joins_once_it_has_it");
+fn rows() -> Vec<(&'static str, AdviceCoverage)> {
+    use AdviceCoverage::{Command, Flags, None, Request, Test};
+    let refusals = || Test("refusal_states_cause_and_fix");
+    let counted = || Test("ineligible_server_gets_wait_reason");
+    let listened = || Test("stale_socket_is_replaced_but_live_socket_is_not");
+    let recovered = || Test("one_command_recovers_lost_quorum_and_cluster_regrows");
+    let driven = || Test("invalid_server_responses_change_nothing_and_suggest_fix");
+    let unasked = || Test("no_automatic_admission_without_gossip_key");
+    let keys = || Test("key_rotation_causes_no_failures");
+    let file = || Test("key_file_is_accepted_after_suggested_fixes");
+    let strangers = || Test("agent_joins_once_given_gossip_key");
     vec![
         // Individual flags.
         ("; name each founder once", Flags("--founders ID,ID", &["--founders ID"])),
         ("; give each tag one value", Flags("--tag zone=a --tag zone=b", &["--tag zone=b"])),
         ("; give each endpoint one address", Flags("--endpoint a=:1 --endpoint a=:2", &["--endpoint a=:2"])),
-        ("the maximum is {most}: give fewer", Test("as_many_tags_and_endpoints_as_are_taken")),
+        ("the maximum is {most}: give fewer", Test("tag_and_endpoint_counts_are_limited")),
         (
             "write 10m, or never",
             Flags("--replace-failed soon", &["--replace-failed 10m", "--replace-failed never"]),
@@ -173,82 +173,67 @@ fn rows() -> Vec<(&'static str, Row)> {
             "but this agent is an observer: leave it out",
             Flags("--bootstrap-expect 3 --role observer", &["--bootstrap-expect 3", "--role observer"]),
         ),
-        ("go together: give both, or none", Test("an_etcd_that_wants_certificates_is_asked_by_tls")),
-        ("build it with --features tls", Test("an_etcd_that_wants_certificates_is_asked_by_tls")),
+        ("go together: give both, or none", Test("driver_queries_etcd_over_mutual_tls")),
+        ("build it with --features tls", Test("driver_queries_etcd_over_mutual_tls")),
         (
             "cannot be read: {error}; specify a file that contains the token",
             Flags("--http-token-file DIR/none", &["--http-token-file DIR/token"]),
         ),
-        ("move it above the first header", Test("a_setting_below_a_table_header_is_reported")),
+        ("move it above the first header", Test("reports_setting_misplaced_below_table_header")),
         // Host failures, and hosts that do not match the configuration.
-        (
-            "cannot be a node name: give one with",
-            Test("the_host_s_name_and_directory_are_taken_unless_others_are_given"),
-        ),
-        ("nor XDG_STATE_HOME is set; give --state-dir", Test("the_state_dir_follows_who_runs_the_agent")),
-        ("unknown environment variables {0}", Test("a_misspelt_variable_is_refused_until_it_is_unset")),
-        (
-            "unknown environment variable: correct it",
-            Test("a_misspelt_variable_is_refused_until_it_is_unset"),
-        ),
+        ("cannot be a node name: give one with", Test("node_name_and_state_dir_default_from_host")),
+        ("nor XDG_STATE_HOME is set; give --state-dir", Test("default_state_dir_depends_on_user")),
+        ("unknown environment variables {0}", Test("rejects_misspelt_environment_variable")),
+        ("unknown environment variable: correct it", Test("rejects_misspelt_environment_variable")),
         ("no interface of that name has a usable", Flags("--advertise nope0", &["--advertise lo"])),
         ("no address of this host is in that", Flags("--advertise 203.0.113.0/24", &["--advertise lo"])),
-        ("was found on this host; specify one with", Test("otherwise_the_likeliest_address_of_the_family")),
-        ("no other address was found; name one with", Test("otherwise_the_likeliest_address_of_the_family")),
-        ("this host has no address that others could", Test("an_address_that_comes_late_is_taken_over")),
-        ("is in use by another agent{}; stop that one", Test("a_state_directory_has_one_agent")),
+        (
+            "was found on this host; specify one with",
+            Test("defaults_to_most_reachable_address_of_bound_family"),
+        ),
+        (
+            "no other address was found; name one with",
+            Test("defaults_to_most_reachable_address_of_bound_family"),
+        ),
+        ("this host has no address that others could", Test("late_address_is_picked_up")),
+        ("is in use by another agent{}; stop that one", Test("state_directory_is_locked_by_one_agent")),
         (
             "which is not the agent's: give the agent",
-            Test("a_directory_of_other_things_is_left_as_it_is_and_refused"),
+            Test("rejects_open_directory_with_unrelated_files_without_changing_it"),
         ),
-        (
-            "part of the path is not a valid directory",
-            Test("a_directory_that_may_not_be_written_to_is_named"),
-        ),
+        ("part of the path is not a valid directory", Test("unwritable_state_directory_is_reported")),
         ("that file system does not support locks", None),
         ("that file system does not support durable writes", None),
-        ("another agent may be running here: choose", Test("a_port_in_use_is_named_with_its_remedy")),
-        (
-            "this host has no such address: specify one",
-            Test("an_address_that_is_not_there_yet_is_named_as_that"),
-        ),
+        ("another agent may be running here: choose", Test("port_in_use_error_suggests_fix")),
+        ("this host has no such address: specify one", Test("not_yet_assigned_address_is_diagnosed")),
         ("the socket's buffer is small", None),
         ("a queue or the neighbour (ARP) table", None),
-        ("a rule of this host's firewall forbids", Test("a_firewall_that_lets_nothing_out_is_named")),
-        (
-            "other hosts cannot be reached from the",
-            Test("an_agent_that_can_reach_nobody_from_its_address_says_so"),
-        ),
-        ("this host has no free port for one more", Test("a_host_without_a_free_port_is_named")),
-        ("raise the limit (ulimit -n", Test("without_descriptors_it_gossips_on_and_serves_again_afterwards")),
-        (
-            "make the state directory writable",
-            Test("a_full_disk_is_named_with_its_remedy_and_nothing_is_voted_until_there_is_room"),
-        ),
+        ("a rule of this host's firewall forbids", Test("blocked_egress_is_diagnosed")),
+        ("other hosts cannot be reached from the", Test("unroutable_bind_address_is_diagnosed")),
+        ("this host has no free port for one more", Test("ephemeral_port_exhaustion_is_diagnosed")),
+        ("raise the limit (ulimit -n", Test("agent_keeps_gossiping_and_recovers_from_fd_exhaustion")),
+        ("make the state directory writable", Test("full_disk_is_reported_and_blocks_voting_until_freed")),
         ("the watchdog timeout is too short; raise", None),
         (
             "but nothing that is sent to its address",
-            Test("a_member_that_cannot_be_reached_stays_as_it_is_and_is_told_of_once"),
+            Test("unreachable_member_does_not_flap_and_is_logged_once"),
         ),
         // API listeners.
         ("another agent is listening there; choose", listened()),
         ("not permitted to create a socket there", listened()),
         ("not permitted: choose a port above 1023", None),
         ("the path exists and is not a socket", listened()),
-        ("this host has no such address: choose", Test("an_address_in_use_is_told_at_once")),
+        ("this host has no such address: choose", Test("address_in_use_is_reported_immediately")),
         ("whether the existing socket is in use", None),
         ("an API listener stopped unexpectedly", None),
         // Other agents.
-        (
-            "give both agents the same --cluster",
-            Test("two_clusters_with_each_others_seeds_never_merge_and_say_why"),
-        ),
+        ("give both agents the same --cluster", Test("clusters_with_shared_seeds_never_merge_and_log_why")),
         ("and this agent has no key: give it", strangers()),
         ("it is not encrypted: give the agent there", strangers()),
-        ("use the peer's --bind port, not its --http port", Test("joining_the_port_of_the_api_says_so")),
+        ("use the peer's --bind port, not its --http port", Test("joining_api_port_is_diagnosed")),
         ("too many addresses were requested at once", None),
         ("too many join requests are in progress", None),
-        ("reaches {other} only over TCP: open", Test("a_firewall_that_lets_nothing_out_is_named")),
+        ("reaches {other} only over TCP: open", Test("blocked_egress_is_diagnosed")),
         ("only through other agents: open the port", None),
         ("but gossip needs up to {MAX_DATAGRAM}", None),
         // Keys.
@@ -257,11 +242,14 @@ fn rows() -> Vec<(&'static str, Row)> {
         ("key {0} is listed twice: name it once", file()),
         ("more than {MAX_KEYS} keys: remove those", file()),
         ("the file contains {0} keys: give a file", file()),
-        ("keep it in a file that only", Test("keys_are_those_that_the_named_commands_make_and_list")),
-        ("was started without gossip keys: give every", Test("an_agent_without_keys_says_how_to_get_them")),
+        ("keep it in a file that only", Test("suggested_commands_generate_and_list_keys")),
+        (
+            "was started without gossip keys: give every",
+            Test("keys_endpoint_explains_how_to_enable_encryption"),
+        ),
         (
             "not start without one; set it with --voter",
-            Test("a_voter_without_a_number_is_told_until_it_has_one"),
+            Test("voter_without_ordinal_is_reported_until_it_has_one"),
         ),
         // Queries and bodies.
         (
@@ -280,9 +268,12 @@ fn rows() -> Vec<(&'static str, Row)> {
             "`{key}` is given twice: give it once",
             Request("GET /v1/members?index=0&index=1", "GET /v1/members?index=0"),
         ),
-        ("`from` and `to` are both {}: name two", Test("a_member_that_cannot_be_meant_is_refused")),
+        (
+            "`from` and `to` are both {}: name two",
+            Test("rejects_ambiguous_unknown_identical_or_missing_member"),
+        ),
         ("is not in its own member list yet: retry", None),
-        ("requests are already waiting for a change", Test("the_number_of_long_polls_is_bounded")),
+        ("requests are already waiting for a change", Test("rejects_long_polls_above_limit")),
         ("too many large responses are waiting", None),
         (
             "invalid value: write {}",
@@ -291,8 +282,8 @@ fn rows() -> Vec<(&'static str, Row)> {
                 r#"POST /v1/config/set {"tags":{"zone":"a"}}"#,
             ),
         ),
-        ("are not allowed: use the command line", Test("a_page_of_another_origin_changes_nothing")),
-        ("start the agent with --http-allow-host and", Test("a_name_that_is_not_ours_is_misdirected")),
+        ("are not allowed: use the command line", Test("cross_origin_write_is_rejected")),
+        ("start the agent with --http-allow-host and", Test("unknown_host_header_is_rejected")),
         ("runs inside another program: change", None),
         ("too many key changes at once: try again", None),
         // The server's report.
@@ -326,34 +317,34 @@ fn rows() -> Vec<(&'static str, Row)> {
         ),
         (
             "which all advertise that endpoint: name it",
-            Test("voters_that_announce_the_same_are_told_apart_by_their_ids"),
+            Test("voters_with_same_endpoint_are_distinguished_by_id"),
         ),
         (
             "has two numbers: write {number}=ID",
             Command("bootstrap complete --voter 1=1", &["bootstrap complete --voter 1=ME"]),
         ),
         // Operator directives.
-        ("run the same command on its own agent", Test("an_operator_overrides_and_resets")),
-        ("empty its data directory, and pass --i-will", Test("an_operator_overrides_and_resets")),
+        ("run the same command on its own agent", Test("operator_can_override_and_reset")),
+        ("empty its data directory, and pass --i-will", Test("operator_can_override_and_reset")),
         ("cannot write its state to disk: run the override", None),
         (
             "{0} is alive, so it cannot be declared gone",
-            Test("who_is_alive_is_vouched_for_once_it_is_stopped"),
+            Test("live_node_can_be_declared_gone_only_after_it_stops"),
         ),
         ("continue only if the agent is permanently gone", None),
         (
             "several members are called {node:?}: specify one of them by id",
-            Test("twins_are_told_apart_by_their_ids"),
+            Test("nodes_with_same_name_are_distinguished_by_id"),
         ),
         // Voters.
         ("is an observer, which has no local server", counted()),
         ("agent {0} is not alive: start it first", counted()),
         ("agent {0} is leaving permanently: restart it", counted()),
         ("no new server without data is waiting to", refusals()),
-        ("start {voter} if it is to stay", Test("a_dead_voter_is_replaced_by_a_joiner_without_a_hand")),
+        ("start {voter} if it is to stay", Test("failed_voter_is_replaced_automatically")),
         ("; start those that are not alive", None),
         ("; see the server's log if this persists", None),
-        ("the plan has expired: ask", Test("a_step_needs_the_ticket_of_its_plan_and_each_serves_once")),
+        ("the plan has expired: ask", Test("applying_plan_requires_its_single_use_ticket")),
         ("only accepted from the agents of voters: run", unasked()),
         ("agent {node} is not alive: start it", unasked()),
         ("specify one by the part after the `/` in {all}", unasked()),
@@ -374,7 +365,7 @@ fn rows() -> Vec<(&'static str, Row)> {
             "invalid number of members `{count}`; write members=3",
             Command("wait --for members=x", &["wait --for members=1"]),
         ),
-        ("give its path with --output", Test("exec_writes_the_file_of_a_template")),
+        ("give its path with --output", Test("exec_writes_template_file")),
         (
             "; name another file, or -",
             Command(
@@ -382,49 +373,34 @@ fn rows() -> Vec<(&'static str, Row)> {
                 &["debug bundle --output DIR/x", "debug bundle --output -"],
             ),
         ),
-        ("install it, or leave out --server", Test("the_demo_brings_up_a_real_etcd_and_ends_it")),
-        ("without knowing its data directory: name it", Test("exec_says_what_it_cannot_do")),
-        (
-            "start its agent with --endpoint {flag}",
-            Test("an_endpoint_that_was_forgotten_is_agreed_on_by_the_command_that_exec_names"),
-        ),
-        ("append `| tojson` if the output is", Test("exec_lets_no_name_add_anything_to_a_configuration")),
+        ("install it, or leave out --server", Test("demo_starts_and_stops_real_etcd")),
+        ("without knowing its data directory: name it", Test("exec_reports_its_errors")),
+        ("start its agent with --endpoint {flag}", Test("command_suggested_by_exec_adds_missing_endpoint")),
+        ("append `| tojson` if the output is", Test("node_name_cannot_inject_into_rendered_config")),
         ("exists: ask one of its {voters} voters", None),
         ("start it with its data, never initialise", None),
         // The local server.
         (
             "is member {}, which no agent knows",
-            Test("a_server_with_another_address_than_its_agent_announces_is_not_taken_for_its_own"),
+            Test("server_at_unadvertised_address_is_not_treated_as_local"),
         ),
-        (
-            "is the local server of agent {}: point --server",
-            Test("a_driver_that_asks_the_server_of_another_agent_says_so"),
-        ),
+        ("is the local server of agent {}: point --server", Test("driver_detects_server_of_other_agent")),
         ("announces no peer address: start it with --endpoint", None),
-        ("add `admit` and `remove` hooks next to", Test("an_etcd_grows_and_shrinks_by_three_programs")),
+        ("add `admit` and `remove` hooks next to", Test("etcd_grows_and_shrinks_via_hooks")),
         ("answered for two servers, {0} and {1}", driven()),
         ("answered with more than {0} bytes", driven()),
         ("answered with status {0}: look at", driven()),
         ("sent an incomplete response ({0}): look at", driven()),
-        (
-            "cannot be reached over TLS ({0}): look at",
-            Test("an_etcd_that_wants_certificates_is_asked_by_tls"),
-        ),
+        ("cannot be reached over TLS ({0}): look at", Test("driver_queries_etcd_over_mutual_tls")),
         ("cannot be reached ({0}): start the server", driven()),
-        (
-            "failed ({0}): run it by hand",
-            Test("a_program_that_hangs_floods_or_fails_changes_nothing_and_leaves_nothing_running"),
-        ),
+        ("failed ({0}): run it by hand", Test("hanging_flooding_or_failing_hook_is_harmless_and_killed")),
         ("gave no answer within {} s: look at", driven()),
         ("has no leader: start a majority of the", recovered()),
         ("redirects to {0:?}: set --server", driven()),
         ("refused the request ({0}): look at the server's log", None),
-        ("or the server was removed from its cluster", Test("a_dead_nats_is_replaced")),
-        (
-            "agent advertises no `{name}` endpoint: run it",
-            Test("a_server_brings_its_endpoints_where_they_are_not_given"),
-        ),
-        ("no named server may bootstrap", Test("a_join_only_member_cannot_displace_the_founders")),
+        ("or the server was removed from its cluster", Test("failed_nats_server_is_replaced")),
+        ("agent advertises no `{name}` endpoint: run it", Test("server_kind_supplies_default_endpoints")),
+        ("no named server may bootstrap", Test("join_only_member_cannot_displace_founders")),
         ("the server has no leader: check", Test("test_voter_without_a_leader_is_not_healthy")),
         ("etcd ignores --{key} because", None),
         ("a running voter can be removed once it is", Test("test_removal_waits_for_replicas")),
@@ -432,10 +408,7 @@ fn rows() -> Vec<(&'static str, Row)> {
         ("it was removed from the cluster; stop it", None),
         ("missed a membership change", Test("test_double_missed_change")),
         ("Chronik has no leader; start", None),
-        (
-            "does not advertise raft, kafka and wal",
-            Test("a_server_brings_its_endpoints_where_they_are_not_given"),
-        ),
+        ("does not advertise raft, kafka and wal", Test("server_kind_supplies_default_endpoints")),
         ("Chronik cannot transfer leadership", Test("test_real_lifecycle")),
         ("both claim to be the leader", Test("second_leader_or_unknown_member_blocks_changes")),
         ("lost its Raft log in a restart", Test("test_double_forgotten_log")),
@@ -448,7 +421,7 @@ fn rows() -> Vec<(&'static str, Row)> {
         ("this host's clock is behind", None),
         ("the cluster needs at least two nodes", None),
         ("the node requires inter-node TLS", Test("test_connection_errors_name_their_cause")),
-        ("has no majority of in-sync replicas", Test("no_plan_costs_a_group_its_quorum_or_its_last_copy")),
+        ("has no majority of in-sync replicas", Test("plans_never_lose_quorum_or_last_replica")),
         ("Mnesia reports a network partition", None),
         ("the node is starting, stopping or waiting", None),
         ("the node is waiting for a second node", None),
@@ -467,25 +440,28 @@ fn rows() -> Vec<(&'static str, Row)> {
         ("SessionClosedRequireAuth: add", None),
         (
             "warning: no data directory is known",
-            Test("exec_without_a_data_directory_warns_unless_the_server_is_known"),
+            Test("exec_without_data_directory_warns_unless_server_is_known"),
         ),
-        ("or delete that file to use {named}", Test("chronik_stays_on_its_default_data_directory")),
+        ("or delete that file to use {named}", Test("chronik_template_keeps_default_data_directory")),
         ("a node's id is derived from its key: use", None),
         ("for non-root users; change it with --state-dir", None),
         ("; use the same value on every node", None),
         ("set the agent's address with --http", None),
         ("without a terminal; pass --yes", None),
         ("set TMPDIR to another directory", None),
-        ("bind [::] for both", Test("an_address_of_a_family_that_the_socket_does_not_take_is_refused")),
-        ("run `systemctl restart", Test("a_hangup_takes_over_what_it_can_and_names_what_needs_a_restart")),
+        ("bind [::] for both", Test("rejects_address_family_the_socket_does_not_support")),
+        (
+            "run `systemctl restart",
+            Test("sighup_applies_reloadable_settings_and_lists_those_needing_restart"),
+        ),
         ("the seeds are incomplete: see", None),
         ("has not been polled yet; retry", None),
     ]
 }
 
 /// Returns true if a source line has a string that gives advice.
-fn advises(line: &str) -> bool {
-    let verbs: Vec<&str> = VERBS.split_whitespace().collect();
+fn gives_advice(line: &str) -> bool {
+    let verbs: Vec<&str> = ADVICE_VERBS.split_whitespace().collect();
     let begins = |rest: &str| {
         let rest = rest.strip_prefix("and ").unwrap_or(rest);
         let is_bare_retry = rest.starts_with("retry,") || rest.starts_with("retry\"");
@@ -496,25 +472,28 @@ fn advises(line: &str) -> bool {
 }
 
 #[test]
-fn each_message_with_an_advice_has_a_row_and_each_row_a_test() {
+fn every_advice_message_has_table_row_and_test() {
     let test = |(piece, row)| match row {
-        Row::Test(name) => (piece, Some(name)),
-        Row::Flags(..) | Row::Command(..) | Row::Request(..) | Row::None => (piece, None),
+        AdviceCoverage::Test(name) => (piece, Some(name)),
+        AdviceCoverage::Flags(..)
+        | AdviceCoverage::Command(..)
+        | AdviceCoverage::Request(..)
+        | AdviceCoverage::None => (piece, None),
     };
-    let is_meant = |line: &str| advises(line) && !names_a_command(line);
+    let is_meant = |line: &str| gives_advice(line) && !names_a_command(line);
     check_rows(&rows().into_iter().map(test).collect::<Vec<_>>(), is_meant);
 }
 
 /// Returns the longest part of a message fragment without placeholders, which appears verbatim in the output.
-fn shown(piece: &str) -> &str {
+fn longest_literal_part(piece: &str) -> &str {
     let parts = piece.split(['{', '}']).step_by(2);
     parts.max_by_key(|part| part.len()).unwrap()
 }
 
 #[test]
-fn flags_are_taken_as_the_refusals_say() {
-    let dir = Dir::new();
-    dir.private("token", "0123456789abcdef0123456789abcdef");
+fn suggested_flags_are_accepted() {
+    let dir = TestDir::new();
+    dir.private_file("token", "0123456789abcdef0123456789abcdef");
     std::os::unix::fs::symlink("/bin/true", dir.0.join("members")).unwrap();
     // Use a running agent's state directory, so that the check treats the ports as that agent's own: another test may
     // be using the ports that a message suggests.
@@ -527,21 +506,24 @@ fn flags_are_taken_as_the_refusals_say() {
         run(own.iter().copied().chain(flags.split_whitespace()))
     };
     for (piece, row) in rows() {
-        let Row::Flags(wrong, right) = row else { continue };
+        let AdviceCoverage::Flags(wrong, right) = row else { continue };
         let refused = check(wrong);
-        assert!(refused.code == 64 && refused.error.contains(shown(piece)), "{wrong}: {refused:?}");
+        assert!(
+            refused.code == 64 && refused.stderr.contains(longest_literal_part(piece)),
+            "{wrong}: {refused:?}"
+        );
         for right in right {
             let taken = check(right);
-            assert_eq!((taken.code, taken.error.as_str()), (0, ""), "{right}");
+            assert_eq!((taken.code, taken.stderr.as_str()), (0, ""), "{right}");
         }
     }
 }
 
 /// Starts an agent that bootstraps a single-node cluster. Returns it with a function that fills in the placeholders of
 /// a test input.
-fn founder() -> (Agent, impl Fn(&str) -> String) {
+fn start_single_founder() -> (AgentProcess, impl Fn(&str) -> String) {
     let agent = start_alone(&[]);
-    let answer = wait_until(&agent, LOOK, |answer| answer["decision"] == "bootstrap");
+    let answer = wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "bootstrap");
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     let me = text(&agent.get("/v1/self").json()["id"]);
     let (cluster, dir) = (text(&answer["cluster_id"]), agent.dir.0.display().to_string());
@@ -555,8 +537,8 @@ fn founder() -> (Agent, impl Fn(&str) -> String) {
 }
 
 #[test]
-fn requests_are_taken_as_the_refusals_say() {
-    let (agent, fill) = founder();
+fn suggested_requests_are_accepted() {
+    let (agent, fill) = start_single_founder();
     let ask = |request: &str| {
         let request = fill(request);
         let mut words = request.splitn(3, ' ');
@@ -565,23 +547,26 @@ fn requests_are_taken_as_the_refusals_say() {
         agent.send(&format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\n{kind}"), body)
     };
     for (piece, row) in rows() {
-        let Row::Request(wrong, right) = row else { continue };
+        let AdviceCoverage::Request(wrong, right) = row else { continue };
         let (_, detail) = ask(wrong).problem();
-        assert!(detail.contains(shown(piece)), "{wrong}: {detail}");
+        assert!(detail.contains(longest_literal_part(piece)), "{wrong}: {detail}");
         let taken = ask(right);
         assert_eq!(taken.status(), 200, "{right}: {}", taken.body);
     }
 }
 
 #[test]
-fn commands_are_taken_as_the_refusals_say() {
+fn suggested_commands_succeed() {
     for (piece, row) in rows() {
-        let Row::Command(wrong, right) = row else { continue };
-        let (agent, fill) = founder();
-        let at = agent.at();
+        let AdviceCoverage::Command(wrong, right) = row else { continue };
+        let (agent, fill) = start_single_founder();
+        let at = agent.http_flag();
         let say = |command: &str| run(fill(command).split(' ').chain([at.as_str()]));
         let refused = say(wrong);
-        assert!(refused.code != 0 && refused.error.contains(shown(piece)), "{wrong}: {refused:?}");
+        assert!(
+            refused.code != 0 && refused.stderr.contains(longest_literal_part(piece)),
+            "{wrong}: {refused:?}"
+        );
         for right in right {
             let taken = say(right);
             assert_eq!(taken.code, 0, "{right}: {taken:?}");
@@ -590,93 +575,96 @@ fn commands_are_taken_as_the_refusals_say() {
 }
 
 #[test]
-fn as_many_tags_and_endpoints_as_are_taken() {
+fn tag_and_endpoint_counts_are_limited() {
     for (flag, value) in [("--tag", "=a"), ("--endpoint", "=:1")] {
         let check = |count: usize| {
             let given = (0..count).flat_map(|n| [flag.to_owned(), format!("n{n}{value}")]);
-            run(CHECK.map(str::to_owned).into_iter().chain(given))
+            run(CHECK_FLAGS.map(str::to_owned).into_iter().chain(given))
         };
         let refused = check(65);
-        let (_, most) = refused.error.split_once("the maximum is ").unwrap_or_else(|| panic!("{refused:?}"));
-        let most = most.split(':').next().unwrap().parse().unwrap();
-        assert_eq!((check(most).code, check(most + 1).code), (0, 64));
+        let (_, max) = refused.stderr.split_once("the maximum is ").unwrap_or_else(|| panic!("{refused:?}"));
+        let max = max.split(':').next().unwrap().parse().unwrap();
+        assert_eq!((check(max).code, check(max + 1).code), (0, 64));
     }
 }
 
 #[test]
-fn a_misspelt_variable_is_refused_until_it_is_unset() {
+fn rejects_misspelt_environment_variable() {
     let check = |name: &str| {
-        Ended::from(program().args(CHECK).arg("--bootstrap-expect=3").env(name, "x").output().unwrap())
+        CliOutput::from(
+            agent_command().args(CHECK_FLAGS).arg("--bootstrap-expect=3").env(name, "x").output().unwrap(),
+        )
     };
     let refused = check("CHRONIK_AGENT_CLUSTR");
-    let correct = refused.error.split('`').nth(1).unwrap_or_else(|| panic!("{refused:?}"));
+    let correct = refused.stderr.split('`').nth(1).unwrap_or_else(|| panic!("{refused:?}"));
     assert_eq!((refused.code, correct), (64, "CHRONIK_AGENT_CLUSTER"));
-    assert!(check(correct).out.starts_with("cluster     x\n"));
+    assert!(check(correct).stdout.starts_with("cluster     x\n"));
     assert_eq!(check("SOMETHING_ELSE").code, 0);
 }
 
 fn keygen() -> String {
-    run(["keygen"]).out
+    run(["keygen"]).stdout
 }
 
 #[test]
-fn a_file_of_keys_is_taken_once_it_is_as_the_refusals_say() {
-    let dir = Dir::new();
+fn key_file_is_accepted_after_suggested_fixes() {
+    let dir = TestDir::new();
     let check = |keys: &[String]| {
-        let file = dir.private("keys", &keys.concat());
-        run(CHECK.into_iter().chain(["--encrypt-key-file", &file]))
+        let file = dir.private_file("keys", &keys.concat());
+        run(CHECK_FLAGS.into_iter().chain(["--encrypt-key-file", &file]))
     };
     let keys: Vec<String> = (0..9).map(|_| keygen()).collect();
     let twice = check(&[keys[0].clone(), keys[0].clone()]);
-    assert!(twice.code == 64 && twice.error.contains("is listed twice: name it once"), "{twice:?}");
+    assert!(twice.code == 64 && twice.stderr.contains("is listed twice: name it once"), "{twice:?}");
     let one = check(&keys[..1]);
     assert_eq!(one.code, 0, "{one:?}");
     let many = check(&keys);
-    assert!(many.code == 64 && many.error.contains("more than 8 keys: remove those"), "{many:?}");
+    assert!(many.code == 64 && many.stderr.contains("more than 8 keys: remove those"), "{many:?}");
     assert_eq!(check(&keys[..8]).code, 0);
 
-    let agent = Agent::start(&["--encrypt-key-file", &dir.private("own", &keys[0])]);
-    let install =
-        |keys: &[String]| run(["keys", "install", &agent.at(), &dir.private("new", &keys.concat())]);
+    let agent = AgentProcess::start(&["--encrypt-key-file", &dir.private_file("own", &keys[0])]);
+    let install = |keys: &[String]| {
+        run(["keys", "install", &agent.http_flag(), &dir.private_file("new", &keys.concat())])
+    };
     let several = install(&keys[1..3]);
     assert!(
-        several.code == 1 && several.error.contains("give a file with only the key to install"),
+        several.code == 1 && several.stderr.contains("give a file with only the key to install"),
         "{several:?}"
     );
     assert_eq!(install(&keys[1..2]).code, 0);
 }
 
 #[test]
-fn an_agent_without_the_key_joins_once_it_has_it() {
-    let dir = Dir::new();
-    let key = dir.private("key", &keygen());
+fn agent_joins_once_given_gossip_key() {
+    let dir = TestDir::new();
+    let key = dir.private_file("key", &keygen());
     let (addrs, _) = addrs(2);
     let keyed = start("keyed", &addrs[0], &["--encrypt-key-file", &key]);
     let open = start("open", &addrs[1], &[]);
-    let heard = |agent: &Agent, wanted: &str| {
-        within(BOUND, || {
+    let heard = |agent: &AgentProcess, wanted: &str| {
+        poll_until(TIMEOUT, || {
             let last = agent.get("/v1/info").json()["encryption"]["last_undecryptable"].to_string();
             last.contains(wanted).then_some(()).ok_or(last)
         });
     };
-    assert_eq!(run(["join", &open.at(), &addrs[0]]).code, 1);
+    assert_eq!(run(["join", &open.http_flag(), &addrs[0]]).code, 1);
     heard(&keyed, "it is not encrypted: give the agent there the cluster's --encrypt-key-file");
-    assert_eq!(run(["join", &keyed.at(), &addrs[1]]).code, 1);
+    assert_eq!(run(["join", &keyed.http_flag(), &addrs[1]]).code, 1);
     heard(&open, "it is encrypted, and this agent has no key: give it the cluster's --encrypt-key-file");
     drop(open);
     let open = start("open", &addrs[1], &["--encrypt-key-file", &key]);
-    assert_eq!(run(["join", &open.at(), &addrs[0]]).code, 0);
-    within(BOUND, || all_say([&keyed, &open], &[("keyed", "alive"), ("open", "alive")]));
+    assert_eq!(run(["join", &open.http_flag(), &addrs[0]]).code, 0);
+    poll_until(TIMEOUT, || all_list_members([&keyed, &open], &[("keyed", "alive"), ("open", "alive")]));
 }
 
 #[test]
-fn voters_that_announce_the_same_are_told_apart_by_their_ids() {
-    let places = places(2);
+fn voters_with_same_endpoint_are_distinguished_by_id() {
+    let places = agent_slots(2);
     let seeds = seeds(&places);
     let flags = ["--join", &seeds, "--bootstrap-expect", "2", "--endpoint", "raft=10.0.0.9:5001"];
     let agents = [places[0].start(&flags), places[1].start(&flags)];
     let met = |answer: &Value| answer["decision"] == "bootstrap";
-    let cluster = wait_until(&agents[0], LOOK, met)["cluster_id"].clone();
+    let cluster = wait_until(&agents[0], PEEK_DECISION_PATH, met)["cluster_id"].clone();
     let report = |voters: Value| {
         let report = json!({"cluster_id": cluster, "voters": voters});
         agents[0].put("/v1/bootstrap/established", &report.to_string())
@@ -688,37 +676,37 @@ fn voters_that_announce_the_same_are_told_apart_by_their_ids() {
 }
 
 #[test]
-fn who_is_alive_is_vouched_for_once_it_is_stopped() {
-    let places = places(2);
+fn live_node_can_be_declared_gone_only_after_it_stops() {
+    let places = agent_slots(2);
     let seeds = seeds(&places);
     let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
     let (first, mut second) = (places[0].start(&flags), places[1].start(&flags));
-    within(BOUND, || all_say([&first], &[("node-1", "alive"), ("node-2", "alive")]));
+    poll_until(TIMEOUT, || all_list_members([&first], &[("node-1", "alive"), ("node-2", "alive")]));
     let id = second.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
-    let vouch = || run(["bootstrap", "vouch", "--gone", &id, "--yes", &first.at()]);
+    let vouch = || run(["bootstrap", "vouch", "--gone", &id, "--yes", &first.http_flag()]);
     let refused = vouch();
-    assert!(refused.code == 1 && refused.error.contains("stop it first, and then retry"), "{refused:?}");
+    assert!(refused.code == 1 && refused.stderr.contains("stop it first, and then retry"), "{refused:?}");
     second.kill();
-    within(BOUND, || all_say([&first], &[("node-1", "alive"), ("node-2", "failed")]));
+    poll_until(TIMEOUT, || all_list_members([&first], &[("node-1", "alive"), ("node-2", "failed")]));
     assert_eq!(vouch().code, 0);
 }
 
 #[test]
-fn twins_are_told_apart_by_their_ids() {
+fn nodes_with_same_name_are_distinguished_by_id() {
     let (addrs, seeds) = addrs(3);
     let [first, twin, other] =
         std::array::from_fn(|n| start(["first", "twin", "twin"][n], &addrs[n], &["--join", &seeds]));
     let both = |members: &Value| members["members"].as_array().unwrap().len() == 3;
     wait_until(&first, "/v1/members", both);
-    let refused = run(["forget", "twin", "--yes", &first.at()]);
+    let refused = run(["forget", "twin", "--yes", &first.http_flag()]);
     assert_eq!(refused.code, 1);
     let (_, named) =
-        refused.error.split_once("specify one of them by id: ").unwrap_or_else(|| panic!("{refused:?}"));
+        refused.stderr.split_once("specify one of them by id: ").unwrap_or_else(|| panic!("{refused:?}"));
     for agent in [&twin, &other] {
         let id = agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
         assert!(named.contains(&id), "{named}");
         // The command now fails because the member is alive, which shows that the id identified it.
-        let meant = run(["forget", &id, "--yes", &first.at()]);
-        assert!(meant.error.contains("is alive: stop its agent first"), "{meant:?}");
+        let meant = run(["forget", &id, "--yes", &first.http_flag()]);
+        assert!(meant.stderr.contains("is alive: stop its agent first"), "{meant:?}");
     }
 }

@@ -10,12 +10,12 @@ use std::{
 use serde_json::{Value, json};
 
 use crate::{
-    awaiting::within,
-    running::{Agent, Dir, Response, over_unix, program},
+    awaiting::poll_until,
+    running::{AgentProcess, RawHttpResponse, TestDir, agent_command, request_over_unix},
 };
 
-fn agent() -> Agent {
-    Agent::start(&["--endpoint", "raft=:5001", "--tag", "zone=a", "--bootstrap-expect", "3"])
+fn agent() -> AgentProcess {
+    AgentProcess::start(&["--endpoint", "raft=:5001", "--tag", "zone=a", "--bootstrap-expect", "3"])
 }
 
 fn keys(value: &Value) -> Vec<&str> {
@@ -23,13 +23,13 @@ fn keys(value: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn members_are_listed_with_all_their_fields() {
+fn members_response_has_all_fields() {
     let agent = agent();
-    let answer = agent.get("/v1/members");
-    assert_eq!((answer.status(), answer.header("content-type")), (200, "application/json"));
-    let members = answer.json();
+    let response = agent.get("/v1/members");
+    assert_eq!((response.status(), response.header("content-type")), (200, "application/json"));
+    let members = response.json();
     assert_eq!(keys(&members), ["cluster", "self", "index", "members"]);
-    assert_eq!(answer.header("x-chronik-index"), members["index"].to_string());
+    assert_eq!(response.header("x-chronik-index"), members["index"].to_string());
     let listed = members["members"].as_array().unwrap();
     let mut myself = listed.iter().find(|member| member["self"] == true).unwrap().clone();
     let since = myself["since"].as_str().unwrap();
@@ -47,7 +47,7 @@ fn members_are_listed_with_all_their_fields() {
 }
 
 #[test]
-fn filters_pick_members() {
+fn member_filters_select_matching_members() {
     let agent = agent();
     let count = |query: &str| {
         let members = agent.get(&format!("/v1/members?{query}")).json();
@@ -60,7 +60,7 @@ fn filters_pick_members() {
 }
 
 #[test]
-fn the_other_answers_have_their_fields() {
+fn other_responses_have_expected_fields() {
     let agent = agent();
     let quorum = agent.get("/v1/quorum").json();
     let expected = [
@@ -93,15 +93,15 @@ fn the_other_answers_have_their_fields() {
     let expected = json!({"body_bytes": 65536, "head_bytes": 16384, "headers": 64, "connections": 1024, "long_polls": 512, "wait_s": 600.0});
     assert_eq!(info["limits"], expected);
     for probe in ["/livez", "/readyz"] {
-        let answer = agent.get(probe);
-        assert_eq!((answer.status(), answer.body.as_str()), (200, "ok\n"));
+        let response = agent.get(probe);
+        assert_eq!((response.status(), response.body.as_str()), (200, "ok\n"));
     }
 }
 
 #[test]
-fn metrics_are_prometheus_text() {
-    let answer = agent().get("/metrics");
-    assert_eq!(answer.header("content-type"), "text/plain; version=0.0.4; charset=utf-8");
+fn metrics_default_to_prometheus_text_format() {
+    let response = agent().get("/metrics");
+    assert_eq!(response.header("content-type"), "text/plain; version=0.0.4; charset=utf-8");
     for line in [
         "chronik_agent_members{status=\"alive\"} 1",
         "chronik_agent_quorum_status{status=\"forming\"} 1",
@@ -110,9 +110,9 @@ fn metrics_are_prometheus_text() {
         "chronik_agent_conflict 0",
         "# TYPE chronik_agent_refused_total counter",
     ] {
-        assert!(answer.body.lines().any(|found| found == line), "{line} is not in\n{}", answer.body);
+        assert!(response.body.lines().any(|found| found == line), "{line} is not in\n{}", response.body);
     }
-    for line in answer.body.lines().filter(|line| !line.starts_with('#')) {
+    for line in response.body.lines().filter(|line| !line.starts_with('#')) {
         let (name, value) = line.rsplit_once(' ').unwrap();
         let is_ours = name.starts_with("chronik_agent_") || name.starts_with("process_");
         assert!(is_ours && value.parse::<f64>().is_ok(), "{line}");
@@ -120,32 +120,33 @@ fn metrics_are_prometheus_text() {
 }
 
 #[test]
-fn metrics_are_open_metrics_for_those_who_accept_that() {
+fn metrics_use_openmetrics_if_accepted() {
     let agent = agent();
     let accept = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.3";
-    let answer = agent.send(&format!("GET /metrics HTTP/1.1\r\nHost: localhost\r\nAccept: {accept}\r\n"), "");
-    assert!(answer.header("content-type").starts_with("application/openmetrics-text; version=1.0.0"));
-    assert!(answer.body.ends_with("\n# EOF\n"), "{}", answer.body);
+    let response =
+        agent.send(&format!("GET /metrics HTTP/1.1\r\nHost: localhost\r\nAccept: {accept}\r\n"), "");
+    assert!(response.header("content-type").starts_with("application/openmetrics-text; version=1.0.0"));
+    assert!(response.body.ends_with("\n# EOF\n"), "{}", response.body);
     let counted = agent.get("/metrics").body;
     assert!(counted.contains("chronik_agent_http_requests_total{code=\"200\"} 1\n"), "{counted}");
 }
 
 #[test]
-fn the_bare_address_redirects_to_the_page() {
-    let answer = agent().get("/");
-    assert_eq!((answer.status(), answer.header("location")), (307, "ui"));
+fn root_path_redirects_to_web_ui() {
+    let response = agent().get("/");
+    assert_eq!((response.status(), response.header("location")), (307, "ui"));
 }
 
 #[test]
-fn the_page_needs_nothing_from_elsewhere() {
-    let answer = agent().get("/ui");
-    assert_eq!(answer.header("content-type"), "text/html; charset=utf-8");
-    assert!(answer.header("content-security-policy").starts_with("default-src 'none'"));
-    assert!(!answer.body.contains("http://") && !answer.body.contains("https://"));
+fn web_ui_loads_no_external_resources() {
+    let response = agent().get("/ui");
+    assert_eq!(response.header("content-type"), "text/html; charset=utf-8");
+    assert!(response.header("content-security-policy").starts_with("default-src 'none'"));
+    assert!(!response.body.contains("http://") && !response.body.contains("https://"));
 }
 
 #[test]
-fn an_answer_that_the_client_has_is_not_sent_again() {
+fn unchanged_response_is_not_resent() {
     let agent = agent();
     for path in ["/v1/members", "/v1/quorum", "/v1/bootstrap", "/v1/discovery", "/v1/self"] {
         let etag = agent.get(path).header("etag").to_owned();
@@ -157,7 +158,7 @@ fn an_answer_that_the_client_has_is_not_sent_again() {
 }
 
 #[test]
-fn a_long_poll_ends_with_its_time_or_at_once_for_a_foreign_index() {
+fn long_poll_times_out_or_returns_at_once_for_unknown_index() {
     let agent = agent();
     let index = agent.get("/v1/discovery").header("x-chronik-index").to_owned();
     let waited = agent.get(&format!("/v1/discovery?index={index}&wait=20ms"));
@@ -168,9 +169,9 @@ fn a_long_poll_ends_with_its_time_or_at_once_for_a_foreign_index() {
 }
 
 #[test]
-fn every_error_is_a_problem_document_that_says_what_to_do() {
+fn errors_are_problem_documents_with_fix() {
     let agent = agent();
-    let cases: Vec<(Response, u16, String)> = vec![
+    let cases: Vec<(RawHttpResponse, u16, String)> = vec![
         (agent.get("/v1/member"), 404, "there is nothing at /v1/member: did you mean /v1/members?".into()),
         (
             agent.get("/v1/keys/instal"),
@@ -212,20 +213,20 @@ fn every_error_is_a_problem_document_that_says_what_to_do() {
         ),
         (agent.get("/v1/rtt"), 400, "`to` is missing: send /v1/rtt?to=NAME, or from= and to=".into()),
     ];
-    for (answer, status, detail) in cases {
-        assert_eq!(answer.problem(), (status, detail));
+    for (response, status, detail) in cases {
+        assert_eq!(response.problem(), (status, detail));
     }
     assert_eq!(agent.get("/v1/leave").header("allow"), "POST");
 }
 
 #[test]
-fn a_body_that_does_not_read_is_a_problem_that_says_what_to_send() {
+fn invalid_body_error_describes_expected_format() {
     let agent = agent();
     let many = serde_json::to_string(&json!({"addrs": vec!["10.0.0.1"; 65]})).unwrap();
     let large = "x".repeat(70_000);
     let shape = r#"send {"addrs":["10.0.0.1:7946"]}"#;
     let plain = |path: &str| agent.send(&format!("POST {path} HTTP/1.1\r\nHost: localhost\r\n"), "{}");
-    let cases: Vec<(Response, u16, String)> = vec![
+    let cases: Vec<(RawHttpResponse, u16, String)> = vec![
         (
             agent.post("/v1/join", r#"{"addr":[]}"#),
             400,
@@ -253,14 +254,14 @@ fn a_body_that_does_not_read_is_a_problem_that_says_what_to_send() {
             "the body is declared as \"\": send `Content-Type: application/json`".into(),
         ),
     ];
-    for (answer, status, detail) in cases {
-        assert_eq!(answer.problem(), (status, detail));
+    for (response, status, detail) in cases {
+        assert_eq!(response.problem(), (status, detail));
     }
 }
 
 #[test]
-fn a_name_that_is_not_ours_is_misdirected() {
-    let agent = Agent::start(&["--http-allow-host", "node-1.example"]);
+fn unknown_host_header_is_rejected() {
+    let agent = AgentProcess::start(&["--http-allow-host", "node-1.example"]);
     let ask = |host: &str| agent.send(&format!("GET /v1/self HTTP/1.1\r\nHost: {host}\r\n"), "");
     let detail = "host \"evil.example\" is not allowed: connect to localhost or 127.0.0.1, or start the agent with \
                   --http-allow-host and that name";
@@ -270,7 +271,7 @@ fn a_name_that_is_not_ours_is_misdirected() {
 }
 
 #[test]
-fn a_page_of_another_origin_changes_nothing() {
+fn cross_origin_write_is_rejected() {
     let agent = agent();
     let head = "POST /v1/leave HTTP/1.1\r\nHost: localhost\r\nOrigin: http://evil.example\r\n";
     let detail = "cross-origin requests from http://evil.example are not allowed: use the command line";
@@ -279,24 +280,24 @@ fn a_page_of_another_origin_changes_nothing() {
 }
 
 #[test]
-fn a_join_says_how_each_address_ended() {
+fn join_reports_result_per_address() {
     let agent = agent();
     // Nothing listens at port 1 of loopback.
-    let answer = agent.post("/v1/join", r#"{"addrs":["127.0.0.1:1"]}"#);
-    assert_eq!(answer.status(), 200);
-    let answer = answer.json();
+    let response = agent.post("/v1/join", r#"{"addrs":["127.0.0.1:1"]}"#);
+    assert_eq!(response.status(), 200);
+    let answer = response.json();
     assert_eq!((&answer["joined"], &answer["results"][0]["addr"]), (&json!(0), &json!("127.0.0.1:1")));
     assert!(answer["results"][0]["error"].is_string());
 }
 
 /// A server-sent event from `/v1/events`.
-struct Event {
+struct ServerSentEvent {
     name: String,
     data: Value,
 }
 
 /// Returns an iterator over the agent's event stream.
-fn events(agent: &Agent) -> impl Iterator<Item = Event> {
+fn events(agent: &AgentProcess) -> impl Iterator<Item = ServerSentEvent> {
     let mut stream = TcpStream::connect(agent.http).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     write!(stream, "GET /v1/events HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
@@ -309,27 +310,29 @@ fn events(agent: &Agent) -> impl Iterator<Item = Event> {
         |event: &[String], name| event.iter().find_map(|line| line.strip_prefix(name)).map(str::to_owned);
     iter::from_fn(next).take_while(|event| !event.is_empty()).filter_map(move |event| {
         let (name, data) = (field(&event, "event: ")?, field(&event, "data: ")?);
-        Some(Event { name, data: serde_json::from_str(&data).unwrap() })
+        Some(ServerSentEvent { name, data: serde_json::from_str(&data).unwrap() })
     })
 }
 
 #[test]
-fn a_listener_is_told_of_members_and_failures_and_of_the_end() {
+fn event_stream_reports_members_failures_and_shutdown() {
     let mut agent = agent();
     let addr = agent.get("/v1/members").json()["members"][0]["addr"].as_str().unwrap().to_owned();
-    let mut other =
-        Agent::launch(Dir::new(), &["--bind", "127.0.0.1:0", "--node-name", "other", "--join", &addr]);
+    let mut other = AgentProcess::launch(
+        TestDir::new(),
+        &["--bind", "127.0.0.1:0", "--node-name", "other", "--join", &addr],
+    );
     let mut events = events(&agent);
     let first: Vec<_> = events.by_ref().take(3).map(|event| event.name).collect();
     assert_eq!(first, ["members", "quorum", "bootstrap"]);
-    within(Duration::from_secs(30), || {
+    poll_until(Duration::from_secs(30), || {
         match other.get("/v1/members").json()["members"].as_array().unwrap().len() {
             2 => Ok(()),
             count => Err(format!("{count} know each other")),
         }
     });
     other.kill();
-    let mut failed = |Event { name, data }: &Event| {
+    let mut failed = |ServerSentEvent { name, data }: &ServerSentEvent| {
         name == "member" && data["name"] == "other" && data["status"] == "failed"
     };
     let told = events.find(&mut failed).expect("it is told that a member failed").data;
@@ -339,37 +342,37 @@ fn a_listener_is_told_of_members_and_failures_and_of_the_end() {
     agent.signal("TERM");
     // The stream ends too, or this would not return.
     events.for_each(drop);
-    assert_eq!(agent.wait_for_end(), 0);
+    assert_eq!(agent.wait_for_exit(), 0);
 }
 
 #[test]
-fn leaving_ends_the_agent_with_success() {
+fn leave_request_exits_agent_successfully() {
     let mut agent = agent();
-    let answer = agent.post("/v1/leave", "");
-    assert_eq!((answer.status(), answer.body.as_str()), (200, "{\"left\":true}\n"));
-    assert_eq!(agent.wait_for_end(), 0);
+    let response = agent.post("/v1/leave", "");
+    assert_eq!((response.status(), response.body.as_str()), (200, "{\"left\":true}\n"));
+    assert_eq!(agent.wait_for_exit(), 0);
 }
 
 #[test]
-fn a_unix_socket_is_for_owner_and_group_and_goes_with_the_agent() {
+fn unix_socket_is_private_and_removed_on_exit() {
     use std::os::unix::fs::PermissionsExt;
-    let mut agent = Agent::start(&["--http", "unix:DIR/api.sock"]);
+    let mut agent = AgentProcess::start(&["--http", "unix:DIR/api.sock"]);
     let path = agent.dir.0.join("api.sock").display().to_string();
     assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o660);
     // A browser cannot open a Unix socket, so any host name is accepted.
-    let answer = over_unix(&path, "GET /livez HTTP/1.1\r\nHost: anything\r\n");
-    assert_eq!((answer.status(), answer.body.as_str()), (200, "ok\n"));
+    let response = request_over_unix(&path, "GET /livez HTTP/1.1\r\nHost: anything\r\n");
+    assert_eq!((response.status(), response.body.as_str()), (200, "ok\n"));
     agent.post("/v1/leave", "");
-    agent.wait_for_end();
+    agent.wait_for_exit();
     assert!(!std::path::Path::new(&path).exists());
 }
 
 #[test]
-fn a_stale_socket_is_replaced_and_a_live_one_is_not() {
-    let agent = Agent::start(&["--http", "unix:DIR/api.sock"]);
+fn stale_socket_is_replaced_but_live_socket_is_not() {
+    let agent = AgentProcess::start(&["--http", "unix:DIR/api.sock"]);
     let path = agent.dir.0.join("api.sock");
     let flag = format!("unix:{}", path.display());
-    let second = program()
+    let second = agent_command()
         .args(["--bind", "127.0.0.1:0", "--http", &flag, "--state-dir"])
         .arg(agent.dir.0.join("second"))
         .output()
@@ -382,7 +385,10 @@ fn a_stale_socket_is_replaced_and_a_live_one_is_not() {
     // A crash leaves a socket without a listener behind.
     let stale = agent.dir.0.join("stale.sock");
     drop(std::os::unix::net::UnixListener::bind(&stale).unwrap());
-    let third = Agent::start(&["--http", &format!("unix:{}", stale.display())]);
+    let third = AgentProcess::start(&["--http", &format!("unix:{}", stale.display())]);
     assert_eq!(third.get("/livez").status(), 200);
-    assert_eq!(over_unix(stale.to_str().unwrap(), "GET /livez HTTP/1.1\r\nHost: x\r\n").status(), 200);
+    assert_eq!(
+        request_over_unix(stale.to_str().unwrap(), "GET /livez HTTP/1.1\r\nHost: x\r\n").status(),
+        200
+    );
 }

@@ -6,21 +6,21 @@ use std::{
 };
 
 /// Polling interval, well below any duration that a test measures.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Polls `look` until it succeeds, and returns its result and the elapsed time.
 ///
 /// # Panics
-/// Panics with the last error if `look` does not succeed within `bound`.
+/// Panics with the last error if `look` does not succeed within `timeout`.
 #[track_caller]
-pub(crate) fn within<T>(bound: Duration, mut look: impl FnMut() -> Result<T, String>) -> (T, Duration) {
+pub(crate) fn poll_until<T>(timeout: Duration, mut look: impl FnMut() -> Result<T, String>) -> (T, Duration) {
     let begin = now();
     loop {
         match look() {
             Ok(found) => return (found, begin.elapsed()),
-            Err(missing) if begin.elapsed() > bound => panic!("not within {bound:?}: {missing}"),
+            Err(missing) if begin.elapsed() > timeout => panic!("not within {timeout:?}: {missing}"),
             #[expect(clippy::disallowed_methods, reason = "between two looks at a thing in another process")]
-            Err(_) => thread::sleep(LOOK_EVERY),
+            Err(_) => thread::sleep(POLL_INTERVAL),
         }
     }
 }

@@ -10,25 +10,25 @@ use std::{
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::{
-    awaiting::{now, within},
+    awaiting::{now, poll_until},
     memory::resident_kb,
-    running::Agent,
+    running::AgentProcess,
 };
 
 /// Request timeout: the agent allows 10 s each for head, body and response, and the machine may be busy.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Allowed memory growth: 1,024 request heads of 16 KiB, plus twice that for allocator overhead.
-const MAY_GROW_KB: u64 = 48 * 1024;
+const MAX_GROWTH_KB: u64 = 48 * 1024;
 
-fn agent() -> Agent {
+fn agent() -> AgentProcess {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     setrlimit(Resource::Nofile, limit).unwrap();
-    Agent::start(&[])
+    AgentProcess::start(&[])
 }
 
 /// Returns the 99th percentile latency of `requests` requests, each on a new connection.
-pub(crate) fn p99(agent: &Agent, requests: usize) -> Duration {
+pub(crate) fn p99(agent: &AgentProcess, requests: usize) -> Duration {
     let mut took: Vec<Duration> = (0..requests)
         .map(|_| {
             let begin = now();
@@ -40,9 +40,9 @@ pub(crate) fn p99(agent: &Agent, requests: usize) -> Duration {
     took[requests * 99 / 100 - 1]
 }
 
-fn connect(agent: &Agent) -> TcpStream {
+fn connect(agent: &AgentProcess) -> TcpStream {
     let stream = TcpStream::connect(agent.http).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT)).unwrap();
     stream
 }
 
@@ -58,10 +58,10 @@ fn read_rest(stream: &mut TcpStream) -> String {
 
 /// Maximum latency while slow clients are connected: far above the measured values, far below the timeouts for slow
 /// clients.
-const PROMPT: Duration = Duration::from_secs(1);
+const MAX_LATENCY: Duration = Duration::from_secs(1);
 
 #[test]
-fn a_head_is_bounded_in_bytes_and_headers() {
+fn request_head_size_and_header_count_are_limited() {
     let agent = agent();
     let ask = |more: String| {
         let mut stream = connect(&agent);
@@ -77,7 +77,7 @@ fn a_head_is_bounded_in_bytes_and_headers() {
 }
 
 #[test]
-fn a_thousand_long_polls_cost_little_and_wake_at_once() {
+fn thousand_long_polls_are_cheap_and_wake_promptly() {
     let agent = agent();
     let (before, quiet) = (resident_kb(agent.pid()), p99(&agent, 200));
     let index = agent.get("/v1/bootstrap").header("x-chronik-index").to_owned();
@@ -104,11 +104,11 @@ fn a_thousand_long_polls_cost_little_and_wake_at_once() {
     eprintln!(
         "1,000 long polls: RSS {before} -> {during} kB, p99 {quiet:?} -> {busy:?}, 512 woken and read in {woken:?}"
     );
-    assert!(during < before + MAY_GROW_KB && busy < PROMPT);
+    assert!(during < before + MAX_GROWTH_KB && busy < MAX_LATENCY);
 }
 
 #[test]
-fn slow_clients_are_given_up_and_hold_nobody_up() {
+fn slow_clients_time_out_without_delaying_others() {
     let agent = agent();
     let (before, quiet) = (resident_kb(agent.pid()), p99(&agent, 200));
     // Send large request heads that never end. With the other slow clients, they use all but 64 connection slots.
@@ -122,18 +122,18 @@ fn slow_clients_are_given_up_and_hold_nobody_up() {
     let head = "POST /v1/join HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 60000\r\n\r\n{";
     let mut bodies: Vec<_> = (0..40).map(|_| ask(head)).collect();
     let mut deaf: Vec<_> = (0..20).map(|_| connect(&agent)).collect();
-    deaf.iter_mut().for_each(fill);
+    deaf.iter_mut().for_each(fill_socket_buffers);
     let busy = p99(&agent, 200);
     let during = resident_kb(agent.pid());
     eprintln!("960 slow clients: RSS {before} -> {during} kB, p99 {quiet:?} -> {busy:?}");
-    assert!(during < before + MAY_GROW_KB && busy < PROMPT);
+    assert!(during < before + MAX_GROWTH_KB && busy < MAX_LATENCY);
     for body in &mut bodies {
         let answer = read_rest(body);
         assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
     }
     heads.iter_mut().for_each(|head| assert!(!read_rest(head).starts_with("HTTP/1.1 2")));
     for stream in &mut deaf {
-        within(PATIENCE, || match stream.write(b"x") {
+        poll_until(REQUEST_TIMEOUT, || match stream.write(b"x") {
             Err(error) if error.kind() != ErrorKind::WouldBlock => Ok(()),
             _ => Err("a client that does not read still has its place".to_owned()),
         });
@@ -141,11 +141,11 @@ fn slow_clients_are_given_up_and_hold_nobody_up() {
 }
 
 /// Sends requests without reading responses until the socket's buffers are full.
-fn fill(stream: &mut TcpStream) {
+fn fill_socket_buffers(stream: &mut TcpStream) {
     stream.set_nonblocking(true).unwrap();
     let request = "GET /ui HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(100);
     let mut full = None;
-    within(PATIENCE, || {
+    poll_until(REQUEST_TIMEOUT, || {
         loop {
             match stream.write(request.as_bytes()) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
@@ -160,7 +160,7 @@ fn fill(stream: &mut TcpStream) {
 }
 
 #[test]
-fn more_connections_than_there_are_places_wait_and_are_served_in_the_end() {
+fn connections_over_limit_wait_and_are_eventually_served() {
     let agent = agent();
     let before = resident_kb(agent.pid());
     let idle: Vec<_> = (0..1100).map(|_| connect(&agent)).collect();
@@ -172,6 +172,6 @@ fn more_connections_than_there_are_places_wait_and_are_served_in_the_end() {
         "1,100 idle connections: RSS {before} -> {during} kB, the next was served after {:?}",
         begin.elapsed()
     );
-    assert!(during < before + MAY_GROW_KB);
+    assert!(during < before + MAX_GROWTH_KB);
     drop(idle);
 }

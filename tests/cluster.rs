@@ -8,8 +8,8 @@ use std::{
 };
 
 use crate::{
-    awaiting::within,
-    running::{Agent, Dir},
+    awaiting::poll_until,
+    running::{AgentProcess, TestDir},
 };
 
 /// Returns a loopback address that no other test uses: two bytes come from the process id and one from a counter. Every
@@ -30,22 +30,24 @@ pub(crate) fn addrs(count: usize) -> (Vec<String>, String) {
 }
 
 /// Starts an agent of this name that gossips at `bind`.
-pub(crate) fn start(name: &str, bind: &str, flags: &[&str]) -> Agent {
-    Agent::launch(Dir::new(), &[&["--node-name", name, "--bind", bind], flags].concat())
+pub(crate) fn start(name: &str, bind: &str, flags: &[&str]) -> AgentProcess {
+    AgentProcess::launch(TestDir::new(), &[&["--node-name", name, "--bind", bind], flags].concat())
 }
 
 /// Starts `a`, `b` and `c` with the same static seeds and `flags`, and waits until each lists all three as alive.
-pub(crate) fn trio(flags: &[&str]) -> [Agent; 3] {
+pub(crate) fn start_trio(flags: &[&str]) -> [AgentProcess; 3] {
     let (addrs, seeds) = addrs(3);
     let flags = [&["--join", &seeds, "--bootstrap-expect", "3"], flags].concat();
     let agents = ["a", "b", "c"];
     let agents = std::array::from_fn(|n| start(agents[n], &addrs[n], &flags));
-    within(Duration::from_secs(10), || all_say(&agents, &[("a", "alive"), ("b", "alive"), ("c", "alive")]));
+    poll_until(Duration::from_secs(10), || {
+        all_list_members(&agents, &[("a", "alive"), ("b", "alive"), ("c", "alive")])
+    });
     agents
 }
 
 /// Returns the status of each member that this agent lists, by name.
-pub(crate) fn statuses(agent: &Agent) -> BTreeMap<String, String> {
+pub(crate) fn statuses(agent: &AgentProcess) -> BTreeMap<String, String> {
     let members = agent.get("/v1/members").json();
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
     let listed = members["members"].as_array().unwrap().iter();
@@ -56,8 +58,8 @@ pub(crate) fn statuses(agent: &Agent) -> BTreeMap<String, String> {
 }
 
 /// Checks that each of these agents lists exactly these members with these statuses.
-pub(crate) fn all_say<'a>(
-    agents: impl IntoIterator<Item = &'a Agent>,
+pub(crate) fn all_list_members<'a>(
+    agents: impl IntoIterator<Item = &'a AgentProcess>,
     wanted: &[(&str, &str)],
 ) -> Result<(), String> {
     let wanted: BTreeMap<_, _> =
@@ -72,8 +74,8 @@ pub(crate) fn all_say<'a>(
 }
 
 /// Returns whether the agent has ever logged this status for the named member.
-pub(crate) fn ever_said(agent: &Agent, name: &str, status: &str) -> bool {
-    let said =
+pub(crate) fn ever_logged_status(agent: &AgentProcess, name: &str, status: &str) -> bool {
+    let message =
         |line: &&str| line.contains(&format!("name={name} ")) && line.contains(&format!(" status={status}"));
-    agent.log().lines().any(|line| said(&line))
+    agent.log().lines().any(|line| message(&line))
 }

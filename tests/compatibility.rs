@@ -15,26 +15,26 @@ use std::{
     rc::Rc,
 };
 
-use crate::running::{Agent, Dir, Ended, program_by};
+use crate::running::{AgentProcess, CliOutput, TestDir, wrapped_agent_command};
 
 /// The agent under test, or the binary of a release whose fixtures are being recorded.
 #[derive(Default)]
-struct Program {
+struct ReleaseBinary {
     wrapper: Vec<String>,
 }
 
-impl Program {
+impl ReleaseBinary {
     fn at(binary: &str) -> Self {
         // A wrapper gets the agent under test as its first argument. This one drops it.
         Self { wrapper: ["sh", "-c", r#"shift; exec "$0" "$@""#, binary].map(str::to_owned).into() }
     }
 
-    fn run(&self, args: &[&str]) -> Ended {
-        program_by(&self.wrapper).args(args).stdin(Stdio::null()).output().unwrap().into()
+    fn run(&self, args: &[&str]) -> CliOutput {
+        wrapped_agent_command(&self.wrapper).args(args).stdin(Stdio::null()).output().unwrap().into()
     }
 
-    fn launch(&self, dir: impl Into<Rc<Dir>>, flags: &[&str]) -> Agent {
-        Agent::launch_by(&self.wrapper.iter().map(String::as_str).collect::<Vec<_>>(), dir, flags)
+    fn start_agent(&self, dir: impl Into<Rc<TestDir>>, flags: &[&str]) -> AgentProcess {
+        AgentProcess::launch_wrapped(&self.wrapper.iter().map(String::as_str).collect::<Vec<_>>(), dir, flags)
     }
 }
 
@@ -55,7 +55,7 @@ fn directories(parent: &Path) -> Vec<PathBuf> {
 #[ignore = "writes fixtures; needs RELEASE and RELEASE_BINARY"]
 fn record_release() {
     let variable = |name| env::var_os(name).unwrap_or_else(|| panic!("set {name}")).into_string().unwrap();
-    let (release, program) = (variable("RELEASE"), Program::at(&variable("RELEASE_BINARY")));
+    let (release, program) = (variable("RELEASE"), ReleaseBinary::at(&variable("RELEASE_BINARY")));
     interface::record(&program, &release);
     state::record(&program, &release);
 }

@@ -6,19 +6,19 @@ use chronik_agent::membership::MemberStatus::{Alive, Failed, Left};
 
 use crate::{
     share,
-    sim::{Node, World},
+    sim::{HostIndex, Simulation},
 };
 use chronik_agent::gossip::Timing;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns a simulated cluster of `count` members that has converged.
-pub(crate) fn cluster(seed: u64, count: usize) -> (World, Vec<Node>) {
-    form(World::new(seed), seed, count)
+pub(crate) fn cluster(seed: u64, count: usize) -> (Simulation, Vec<HostIndex>) {
+    form_cluster(Simulation::new(seed), seed, count)
 }
 
 /// Starts `count` members in `world` and waits until they converge. `seed` is only used in the failure message.
-pub(crate) fn form(mut world: World, seed: u64, count: usize) -> (World, Vec<Node>) {
+pub(crate) fn form_cluster(mut world: Simulation, seed: u64, count: usize) -> (Simulation, Vec<HostIndex>) {
     let nodes = world.add_hosts(count, "chronik");
     world.start_all(&nodes);
     assert!(
@@ -29,11 +29,11 @@ pub(crate) fn form(mut world: World, seed: u64, count: usize) -> (World, Vec<Nod
 }
 
 #[test]
-fn clusters_of_every_size_form_through_one_seed_whatever_is_lost() {
+fn clusters_of_any_size_form_via_one_seed_despite_loss() {
     for count in [1, 2, 3, 5, 10, 50] {
         for (loss, limit) in [(0.0, 2), (0.1, 5), (0.3, 20)] {
-            for seed in 0..share::of(5) {
-                let mut world = World::new(seed);
+            for seed in 0..share::scaled(5) {
+                let mut world = Simulation::new(seed);
                 world.network.loss = loss;
                 let nodes = world.add_hosts(count, "chronik");
                 world.start_all(&nodes);
@@ -52,26 +52,26 @@ fn clusters_of_every_size_form_through_one_seed_whatever_is_lost() {
 
 /// Rumours reach most members immediately, and anti-entropy syncs reach the rest soon after.
 #[test]
-fn thirty_that_join_one_after_the_other_know_each_other_after_three_rounds_of_rumours() {
-    let bound = 3 * Timing::LAN.gossip_period;
+fn thirty_sequential_joins_converge_in_three_gossip_rounds() {
+    let timeout = 3 * Timing::LAN.gossip_period;
     for seed in 0..20 {
-        let mut world = World::new(seed);
+        let mut world = Simulation::new(seed);
         let nodes = world.add_hosts(30, "chronik");
         for node in &nodes {
             world.start_all(&[*node]);
             world.run_for(if *node == nodes[0] { SECOND / 10 } else { SECOND / 200 });
         }
-        let known = world.run_until(bound, |world| world.all_know_each_other(&nodes));
-        assert!(known.is_some(), "seed {seed}: some don't know each other after {bound:?}");
+        let known = world.run_until(timeout, |world| world.all_know_each_other(&nodes));
+        assert!(known.is_some(), "seed {seed}: some don't know each other after {timeout:?}");
     }
 }
 
 #[test]
-fn the_cluster_forms_if_any_of_the_first_packets_is_lost() {
+fn cluster_forms_if_any_early_packet_is_lost() {
     for first in 1..=40 {
         for many in [1, 5, 20] {
-            let mut world = World::new(first);
-            world.network.lose = first..=first + many - 1;
+            let mut world = Simulation::new(first);
+            world.network.dropped_packets = first..=first + many - 1;
             let nodes = world.add_hosts(3, "chronik");
             world.start_all(&nodes);
             // Each lost packet may cost a 3 s connection timeout and up to 8 s of backoff.
@@ -83,24 +83,24 @@ fn the_cluster_forms_if_any_of_the_first_packets_is_lost() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run_to_the_byte() {
+fn same_seed_reproduces_run_exactly() {
     let run = |seed| {
-        let mut world = World::new(seed);
+        let mut world = Simulation::new(seed);
         world.network.loss = 0.1;
         let nodes = world.add_hosts(10, "chronik");
         world.start_all(&nodes);
         world.run_for(10 * SECOND);
         world.crash(3);
         world.run_for(10 * SECOND);
-        (world.log, world.traffic.datagrams, world.history.changes)
+        (world.traffic_hash, world.traffic.datagrams, world.history.changes)
     };
     assert_eq!(run(7), run(7));
     assert_ne!(run(7).0, run(8).0);
 }
 
 #[test]
-fn a_node_that_starts_before_its_seed_joins_when_the_seed_comes() {
-    let mut world = World::new(1);
+fn node_started_before_its_seed_joins_later() {
+    let mut world = Simulation::new(1);
     let nodes = world.add_hosts(2, "chronik");
     world.start(1);
     world.run_for(600 * SECOND);
@@ -113,7 +113,7 @@ fn crash_and_restart(seed: u64) {
     world.run_for(5 * SECOND);
     let others = &nodes[..2];
     world.crash(2);
-    let known = world.run_until(5 * SECOND, |world| world.all_say(others, 2, Failed));
+    let known = world.run_until(5 * SECOND, |world| world.all_report_status(others, 2, Failed));
     assert!(known.is_some_and(|after| after < 3 * SECOND), "seed {seed}: {known:?}");
     let id = world.id(2);
     world.start(2);
@@ -123,20 +123,20 @@ fn crash_and_restart(seed: u64) {
 }
 
 #[test]
-fn a_crash_is_known_to_all_and_a_restart_too() {
+fn all_members_learn_of_crash_and_restart() {
     for seed in 0..20 {
         crash_and_restart(seed);
     }
 }
 
-fn goodbye(seed: u64) {
+fn check_leave(seed: u64) {
     let (mut world, nodes) = cluster(seed, 10);
     world.network.loss = 0.1;
     world.leave(9);
-    let left = world.run_until(SECOND, |world| world.all_say(&nodes[..9], 9, Left));
+    let left = world.run_until(SECOND, |world| world.all_report_status(&nodes[..9], 9, Left));
     assert!(left.is_some(), "seed {seed}");
     world.run_for(60 * SECOND);
-    assert!(world.all_say(&nodes[..9], 9, Left), "seed {seed}: it stays so");
+    assert!(world.all_report_status(&nodes[..9], 9, Left), "seed {seed}: it stays so");
     assert!(
         !world.history.changes.iter().any(|change| change.subject == 9 && change.status == Failed),
         "seed {seed}"
@@ -149,27 +149,27 @@ fn goodbye(seed: u64) {
 }
 
 #[test]
-fn a_goodbye_is_known_at_once_and_is_no_failure() {
-    for seed in 0..share::of(20) {
-        goodbye(seed);
+fn leave_spreads_immediately_and_is_not_a_failure() {
+    for seed in 0..share::scaled(20) {
+        check_leave(seed);
     }
 }
 
 #[test]
-fn two_nodes_parted_for_an_hour_find_each_other_again() {
+fn two_nodes_reconnect_after_one_hour_partition() {
     for seed in 0..10 {
         let (mut world, nodes) = cluster(seed, 2);
         world.cut(&[0], &[1]);
         world.run_for(3_600 * SECOND);
         assert_eq!((world.status(0, 1), world.status(1, 0)), (Some(Failed), Some(Failed)));
-        world.mend();
+        world.heal();
         let healed = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
         assert!(healed.is_some(), "seed {seed}: not healed within 15 s");
     }
 }
 
 #[test]
-fn partitions_heal_and_no_member_calls_failed_one_of_its_own_side_meanwhile() {
+fn partitions_heal_without_same_side_failures() {
     for (count, split) in [(3, 2), (10, 5)] {
         for seed in 0..10 {
             let (mut world, nodes) = cluster(seed, count);
@@ -177,20 +177,26 @@ fn partitions_heal_and_no_member_calls_failed_one_of_its_own_side_meanwhile() {
             world.cut(one, other);
             world.run_for(90 * SECOND);
             for (side, lost) in [(one, other), (other, one)] {
-                assert!(lost.iter().all(|subject| world.all_say(side, *subject, Failed)), "seed {seed}");
-                assert!(side.iter().all(|subject| world.all_say(side, *subject, Alive)), "seed {seed}");
+                assert!(
+                    lost.iter().all(|subject| world.all_report_status(side, *subject, Failed)),
+                    "seed {seed}"
+                );
+                assert!(
+                    side.iter().all(|subject| world.all_report_status(side, *subject, Alive)),
+                    "seed {seed}"
+                );
             }
-            let same_side = |a: Node, b: Node| one.contains(&a) == one.contains(&b);
+            let same_side = |a: HostIndex, b: HostIndex| one.contains(&a) == one.contains(&b);
             let wrong = world.history.failures().find(|change| same_side(change.observer, change.subject));
             assert_eq!(wrong, None, "seed {seed}: failed on its own side");
-            world.mend();
+            world.heal();
             let healed = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
             assert!(healed.is_some(), "{split} against {}, seed {seed}: not healed", count - split);
         }
     }
 }
 
-fn lost_one_way(seed: u64) {
+fn check_one_way_loss(seed: u64) {
     let (mut world, nodes) = cluster(seed, 5);
     world.network.udp_cuts.insert((0, 1));
     world.run_for(120 * SECOND);
@@ -203,29 +209,31 @@ fn lost_one_way(seed: u64) {
 }
 
 #[test]
-fn one_way_loss_between_two_is_got_round_by_the_others() {
-    lost_one_way(4);
+fn indirect_probes_bypass_one_way_loss() {
+    check_one_way_loss(4);
 }
 
-fn heard_by_nobody(seed: u64) {
+fn check_total_egress_loss(seed: u64) {
     let (mut world, nodes) = cluster(seed, 5);
     for other in 1..5 {
         world.cut_one_way(0, other);
     }
-    assert!(world.run_until(10 * SECOND, |world| world.all_say(&nodes[1..], 0, Failed)).is_some());
-    world.mend();
+    assert!(world.run_until(10 * SECOND, |world| world.all_report_status(&nodes[1..], 0, Failed)).is_some());
+    world.heal();
     assert!(world.run_until(15 * SECOND, |world| world.all_agree(&nodes)).is_some());
 }
 
 #[test]
-fn a_node_that_nobody_can_hear_is_failed_and_comes_back() {
-    heard_by_nobody(5);
+fn node_with_total_egress_loss_fails_and_recovers() {
+    check_total_egress_loss(5);
 }
 
 fn two_clusters(seed: u64) {
-    let mut world = World::new(seed);
-    let a: Vec<Node> = (0..3).map(|_| world.add_host("a", (0..6).map(World::addr_of).collect())).collect();
-    let b: Vec<Node> = (0..3).map(|_| world.add_host("b", (0..6).map(World::addr_of).collect())).collect();
+    let mut world = Simulation::new(seed);
+    let a: Vec<HostIndex> =
+        (0..3).map(|_| world.add_host("a", (0..6).map(Simulation::addr_of).collect())).collect();
+    let b: Vec<HostIndex> =
+        (0..3).map(|_| world.add_host("b", (0..6).map(Simulation::addr_of).collect())).collect();
     world.start_all(&[a.clone(), b.clone()].concat());
     assert!(world.run_until(5 * SECOND, |world| world.all_agree(&a) && world.all_agree(&b)).is_some());
     world.run_for(300 * SECOND);
@@ -241,11 +249,11 @@ fn two_clusters(seed: u64) {
 }
 
 #[test]
-fn clusters_with_each_others_addresses_never_merge() {
+fn clusters_with_shared_seeds_never_merge() {
     two_clusters(6);
 }
 
-fn larger_metadata(seed: u64) {
+fn check_oversized_metadata(seed: u64) {
     let (mut world, nodes) = cluster(seed, 10);
     let long = "v".repeat(5_000);
     world.drive_gossip(0, |gossip, now| {
@@ -263,17 +271,18 @@ fn larger_metadata(seed: u64) {
 }
 
 #[test]
-fn metadata_too_large_for_a_rumour_reaches_everyone() {
-    larger_metadata(8);
+fn oversized_metadata_reaches_all_members() {
+    check_oversized_metadata(8);
 }
 
 fn dead_seeds(seed: u64) {
-    let mut world = World::new(seed);
+    let mut world = Simulation::new(seed);
     let live = world.add_host("chronik", vec![]);
     // Half of the dead hosts refuse, half are silent.
-    let refusing: Vec<_> = (0..25).map(|_| world.add_host("chronik", vec![])).map(World::addr_of).collect();
+    let refusing: Vec<_> =
+        (0..25).map(|_| world.add_host("chronik", vec![])).map(Simulation::addr_of).collect();
     let silent = (1..26_u8).map(|last| ([192, 0, 2, last], 7946).into());
-    let seeds = refusing.into_iter().chain(silent).chain([World::addr_of(live)]).collect();
+    let seeds = refusing.into_iter().chain(silent).chain([Simulation::addr_of(live)]).collect();
     let joiner = world.add_host("chronik", seeds);
     world.start(live);
     world.start(joiner);
@@ -282,7 +291,7 @@ fn dead_seeds(seed: u64) {
 }
 
 #[test]
-fn fifty_dead_seeds_and_a_live_one_take_less_than_a_second() {
+fn join_with_fifty_dead_seeds_takes_under_one_second() {
     for seed in 0..20 {
         dead_seeds(seed);
     }

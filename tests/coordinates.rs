@@ -5,15 +5,15 @@ use std::time::Duration;
 use chronik_agent::membership::Coordinate;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-use crate::sim::{Node, World, network::Liar};
+use crate::sim::{HostIndex, Simulation, network::CoordinateForger};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Mean round-trip delay that the two hosts add to the network latency, in seconds.
-const OWN: f64 = 0.0012;
+const HOST_DELAY_S: f64 = 0.0012;
 
 /// Starts twenty nodes at random positions in a square, 1 to 80 ms apart.
-fn plane(seed: u64) -> (World, Vec<Node>) {
-    let mut world = World::new(seed);
+fn cluster_on_plane(seed: u64) -> (Simulation, Vec<HostIndex>) {
+    let mut world = Simulation::new(seed);
     let nodes = world.add_hosts(20, "chronik");
     let mut rng = StdRng::seed_from_u64(seed);
     let mut places: Vec<[f64; 2]> = Vec::new();
@@ -23,20 +23,20 @@ fn plane(seed: u64) -> (World, Vec<Node>) {
             places.push(place);
         }
     }
-    world.network.places = places.into_iter().enumerate().collect();
+    world.network.positions = places.into_iter().enumerate().collect();
     world.start_all(&nodes);
     (world, nodes)
 }
 
 /// Returns the relative errors of every node's round-trip estimates for every pair of `nodes`, in ascending order.
-fn errors(world: &mut World, nodes: &[Node]) -> Vec<f64> {
+fn errors(world: &mut Simulation, nodes: &[HostIndex]) -> Vec<f64> {
     let mut errors = Vec::new();
     for observer in nodes {
         let seen: Vec<_> =
             nodes.iter().map(|node| world.member(*observer, *node).unwrap().coordinate).collect();
         for (at, one) in nodes.iter().enumerate() {
             for (to, other) in nodes.iter().enumerate().skip(at + 1) {
-                let truth = world.network.distance(*one, *other).unwrap().as_secs_f64() + OWN;
+                let truth = world.network.distance(*one, *other).unwrap().as_secs_f64() + HOST_DELAY_S;
                 let estimate = seen[at].unwrap().round_trip(&seen[to].unwrap()).as_secs_f64();
                 errors.push((estimate - truth).abs() / truth);
             }
@@ -47,28 +47,28 @@ fn errors(world: &mut World, nodes: &[Node]) -> Vec<f64> {
 }
 
 #[test]
-fn within_a_minute_every_node_estimates_the_round_trip_between_any_two() {
+fn rtt_estimates_converge_within_one_minute() {
     for seed in 0..5 {
-        let (mut world, nodes) = plane(seed);
+        let (mut world, nodes) = cluster_on_plane(seed);
         world.run_for(60 * SECOND);
         let errors = errors(&mut world, &nodes);
-        let (median, most) = (errors[errors.len() / 2], errors[errors.len() * 9 / 10]);
-        println!("seed {seed}: median {median:.3}, 90th percentile {most:.3}");
+        let (median, max) = (errors[errors.len() / 2], errors[errors.len() * 9 / 10]);
+        println!("seed {seed}: median {median:.3}, 90th percentile {max:.3}");
         assert!(median < 0.15, "seed {seed}: the median is {median}");
-        assert!(most < 0.5, "seed {seed}: the 90th percentile is {most}");
+        assert!(max < 0.5, "seed {seed}: the 90th percentile is {max}");
     }
 }
 
 #[test]
-fn a_node_that_lies_about_where_it_is_does_not_move_the_others() {
+fn false_coordinates_do_not_distort_other_nodes() {
     let far = Coordinate::new([1.9, 1.9, -1.9], 0.6, 0.0).unwrap().to_bytes();
     let elsewhere = Coordinate::new([-1.9, 0.0, 1.9], 0.0, 0.0).unwrap().to_bytes();
     // A coordinate outside the space, which is refused.
     let nowhere = [0x7f; 12];
     for lies in [vec![far], vec![far, elsewhere], vec![nowhere]] {
         for seed in 0..3 {
-            let (mut world, mut nodes) = plane(seed);
-            world.network.liar = Some(Liar { node: 19, lies: lies.clone() });
+            let (mut world, mut nodes) = cluster_on_plane(seed);
+            world.network.liar = Some(CoordinateForger { node: 19, false_coordinates: lies.clone() });
             world.run_for(60 * SECOND);
             let told = world.member(0, 19).unwrap().coordinate;
             assert_eq!(told.is_none(), lies == [nowhere], "seed {seed}: the lie is heard, or refused");
@@ -83,18 +83,18 @@ fn a_node_that_lies_about_where_it_is_does_not_move_the_others() {
 }
 
 /// Bytes that a coordinate takes in a datagram: two of length, one of kind, twelve of coordinate.
-const ITEM: f64 = 15.0;
+const COORDINATE_BYTES: f64 = 15.0;
 
 #[test]
-fn coordinates_cost_a_quiet_node_a_few_bytes_a_second() {
-    let mut world = World::new(1);
+fn coordinates_add_little_idle_traffic() {
+    let mut world = Simulation::new(1);
     let nodes = world.add_hosts(10, "chronik");
     world.start_all(&nodes);
     world.run_for(120 * SECOND);
     world.traffic.coordinates = Some(0);
     world.run_for(60 * SECOND);
     let count = u32::try_from(world.traffic.coordinates.unwrap()).unwrap();
-    let each = f64::from(count) * ITEM / 60.0 / 10.0;
+    let each = f64::from(count) * COORDINATE_BYTES / 60.0 / 10.0;
     println!("{each:.1} B/s");
     assert!(count > 0 && each < 15.0, "{each} B/s for each node");
 }

@@ -8,17 +8,17 @@ use std::{
 use chronik_agent::config::{FLAGS, Flag};
 use serde_json::{Value, json};
 
-use crate::running::{Agent, Ended, program, run};
+use crate::running::{AgentProcess, CliOutput, agent_command, run};
 
-fn shipped(file: &str) -> String {
+fn deploy_path(file: &str) -> String {
     format!("{}/deploy/{file}", env!("CARGO_MANIFEST_DIR"))
 }
 
 #[test]
-fn the_example_configuration_is_accepted() {
-    let file = shipped("chronik-agent.toml");
+fn example_config_is_accepted() {
+    let file = deploy_path("chronik-agent.toml");
     let state = std::env::temp_dir().join("chronik-agent-none").display().to_string();
-    let Ended { code, out: plan, error } = run([
+    let CliOutput { code, stdout: plan, stderr: error } = run([
         "--check",
         "--config",
         &file,
@@ -43,8 +43,8 @@ fn the_example_configuration_is_accepted() {
 
 /// This only checks the settings; `tests/compose` runs the file with real etcd servers.
 #[test]
-fn the_environment_in_the_compose_file_is_accepted() {
-    let compose = std::fs::read_to_string(shipped("compose.yaml")).unwrap();
+fn compose_environment_is_accepted() {
+    let compose = std::fs::read_to_string(deploy_path("compose.yaml")).unwrap();
     let settings = compose.lines().filter_map(|line| line.trim().split_once(": "));
     let settings = settings.filter(|(name, _)| name.starts_with("CHRONIK_AGENT_"));
     let settings = settings.map(|(name, value)| (name, value.trim_matches('"')));
@@ -61,7 +61,7 @@ fn the_environment_in_the_compose_file_is_accepted() {
 /// Asserts that `--check` prints all of `lines` when run with these environment variables.
 #[track_caller]
 fn check_plan<S: AsRef<OsStr>>(settings: impl Iterator<Item = (S, S)>, lines: &[&str]) {
-    let mut agent = program();
+    let mut agent = agent_command();
     let words = ["--check", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node-name", "etcd-1"];
     let output = agent.args(words).envs(settings).output().unwrap();
     let plan = String::from_utf8(output.stdout).unwrap();
@@ -72,11 +72,11 @@ fn check_plan<S: AsRef<OsStr>>(settings: impl Iterator<Item = (S, S)>, lines: &[
 
 #[cfg(feature = "dns")]
 #[test]
-fn the_environment_on_kubernetes_is_accepted() {
-    let manifest = std::fs::read_to_string(shipped("kubernetes/etcd.yaml")).unwrap();
+fn kubernetes_environment_is_accepted() {
+    let manifest = std::fs::read_to_string(deploy_path("kubernetes/etcd.yaml")).unwrap();
     let entries = manifest.lines().filter_map(|line| line.trim().strip_prefix("- {name: CHRONIK_AGENT_"));
-    let dir = crate::running::Dir::new();
-    let key = dir.group_key();
+    let dir = crate::running::TestDir::new();
+    let key = dir.gossip_key_file();
     let settings = entries.filter_map(|entry| entry.strip_suffix('}')?.split_once(", value: "));
     let settings = settings.map(|(name, value)| {
         let value = value.trim_matches('"').replace("$(CHRONIK_AGENT_NODE_NAME)", "etcd-1");
@@ -93,23 +93,24 @@ fn the_environment_on_kubernetes_is_accepted() {
 
 /// By default systemd gives up after five failed starts, although the cause may be temporary.
 #[test]
-fn the_unit_is_started_anew_for_ever() {
-    let unit = std::fs::read_to_string(shipped("systemd/chronik-agent.service")).unwrap();
+fn systemd_unit_restarts_indefinitely() {
+    let unit = std::fs::read_to_string(deploy_path("systemd/chronik-agent.service")).unwrap();
     let (head, service) = unit.split_once("[Service]").unwrap();
     assert!(head.lines().any(|line| line == "StartLimitIntervalSec=0"), "{head}");
     assert!(service.lines().any(|line| line == "Restart=on-failure"), "{service}");
 }
 
 #[test]
-fn the_aws_policy_allows_one_call() {
-    let policy: Value = serde_json::from_slice(&std::fs::read(shipped("aws/policy.json")).unwrap()).unwrap();
+fn aws_policy_allows_one_action() {
+    let policy: Value =
+        serde_json::from_slice(&std::fs::read(deploy_path("aws/policy.json")).unwrap()).unwrap();
     let allowed: Vec<_> =
         policy["Statement"].as_array().unwrap().iter().map(|one| (&one["Effect"], &one["Action"])).collect();
     assert_eq!(allowed, [(&json!("Allow"), &json!("ec2:DescribeInstances"))]);
 }
 
 #[test]
-fn the_page_of_flags_has_them_all_with_their_defaults() {
+fn flags_page_lists_all_flags_with_defaults() {
     let page =
         std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/flags.md")).unwrap();
     let rows = page.lines().filter(|line| line.starts_with("| `--"));
@@ -129,7 +130,7 @@ fn name_and_default(row: &str) -> (String, String) {
 
 #[test]
 fn info_shows_every_flag() {
-    let agent = Agent::start(&[]);
+    let agent = AgentProcess::start(&[]);
     let info = agent.get("/v1/info").json();
     let shown: BTreeSet<_> = info["config"].as_object().unwrap().keys().cloned().collect();
     // The addresses of `join` are shown as one more entry of `retry_join`.

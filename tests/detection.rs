@@ -14,13 +14,13 @@ use chronik_agent::{
 use crate::{
     convergence::cluster,
     share,
-    sim::{Node, World, history::Change},
+    sim::{HostIndex, Simulation, history::ObservedStatusChange},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns a cluster that has run long enough to know its round-trip times.
-fn settled(seed: u64, count: usize) -> (World, Vec<Node>) {
+fn settled(seed: u64, count: usize) -> (Simulation, Vec<HostIndex>) {
     let (mut world, nodes) = cluster(seed, count);
     world.run_for(20 * SECOND);
     (world, nodes)
@@ -28,53 +28,57 @@ fn settled(seed: u64, count: usize) -> (World, Vec<Node>) {
 
 /// Summary of the durations of several runs, in seconds.
 #[derive(Debug)]
-struct Figures {
+struct DurationSummary {
     median: f64,
     worst: f64,
 }
 
-fn figures(what: &str, mut took: Vec<Duration>) -> Figures {
+fn summarize(what: &str, mut took: Vec<Duration>) -> DurationSummary {
     took.sort_unstable();
     let (median, worst) = (took[took.len() / 2].as_secs_f64(), took[took.len() - 1].as_secs_f64());
     eprintln!("{what}: median {median:.2} s, worst {worst:.2} s of {}", took.len());
-    Figures { median, worst }
+    DurationSummary { median, worst }
 }
 
 /// Returns, for each seed, the time from `end` taking the last member down until all others have marked it failed.
-fn known_after(count: usize, seeds: u64, end: impl Fn(&mut World, &[Node], Node)) -> Vec<Duration> {
+fn detection_times(
+    count: usize,
+    seeds: u64,
+    end: impl Fn(&mut Simulation, &[HostIndex], HostIndex),
+) -> Vec<Duration> {
     let one = |seed| {
         let (mut world, nodes) = settled(seed, count);
         // Use a different phase of the probe cycle for each seed.
         world.run_for(Duration::from_millis(seed * 37));
         let (gone, others) = nodes.split_last().unwrap();
         end(&mut world, others, *gone);
-        let known = world.run_until(20 * SECOND, |world| world.all_say(others, *gone, Failed));
+        let known = world.run_until(20 * SECOND, |world| world.all_report_status(others, *gone, Failed));
         known.unwrap_or_else(|| panic!("seed {seed}: not known after 20 s"))
     };
     (0..seeds).map(one).collect()
 }
 
 /// Returns all transitions to `Failed` so far.
-fn failures(world: &World) -> Vec<Change> {
+fn failures(world: &Simulation) -> Vec<ObservedStatusChange> {
     world.history.failures().copied().collect()
 }
 
 #[test]
-fn a_crash_is_known_to_all_within_the_goal() {
+fn crash_is_detected_within_target_time() {
     for (count, seeds, median, worst) in
         [(2, 20, 1.0, 1.6), (3, 20, 1.0, 1.6), (10, 20, 0.45, 0.8), (60, 9, 0.4, 0.9)]
     {
-        let took = known_after(count, seeds, |world, _, gone| world.crash(gone));
-        let measured = figures(&format!("a crash, {count} members"), took);
+        let took = detection_times(count, seeds, |world, _, gone| world.crash(gone));
+        let measured = summarize(&format!("a crash, {count} members"), took);
         assert!(measured.median <= median && measured.worst <= worst, "{measured:?}");
     }
 }
 
 #[test]
-fn a_silent_host_is_known_to_all_within_the_goal() {
+fn unreachable_host_is_detected_within_target_time() {
     for (count, seeds, median, worst) in [(3, 20, 1.0, 1.6), (10, 20, 1.0, 1.6), (60, 6, 1.3, 2.0)] {
-        let took = known_after(count, seeds, |world, others, gone| world.cut(others, &[gone]));
-        let measured = figures(&format!("a silent host, {count} members"), took);
+        let took = detection_times(count, seeds, |world, others, gone| world.cut(others, &[gone]));
+        let measured = summarize(&format!("a silent host, {count} members"), took);
         assert!(measured.median <= median && measured.worst <= worst, "{measured:?}");
     }
 }
@@ -82,32 +86,32 @@ fn a_silent_host_is_known_to_all_within_the_goal() {
 /// Old round-trip samples expire by count, not by age. If slow samples reduced the probe rate, they would linger for
 /// minutes.
 #[test]
-fn soon_after_an_overload_a_silent_host_is_known_as_fast_as_before() {
-    let took = known_after(10, 10, |world, others, gone| {
+fn detection_time_recovers_soon_after_overload() {
+    let took = detection_times(10, 10, |world, others, gone| {
         for distance in [40.0, 80.0] {
-            world.network.places = (0..=gone).map(|node| (node, [distance * node as f64, 0.0])).collect();
+            world.network.positions = (0..=gone).map(|node| (node, [distance * node as f64, 0.0])).collect();
             world.run_for(15 * SECOND);
         }
-        world.network.places.clear();
+        world.network.positions.clear();
         world.run_for(45 * SECOND);
         assert_eq!(failures(world), []);
         world.cut(others, &[gone]);
     });
-    let measured = figures("a silent host after an overload", took);
+    let measured = summarize("a silent host after an overload", took);
     assert!(measured.median <= 1.1 && measured.worst <= 1.6, "{measured:?}");
 }
 
 /// Disconnects the last member for `lasts`, reconnects it, and runs for another 5 s.
-pub(crate) fn outage(world: &mut World, nodes: &[Node], lasts: Duration) {
+pub(crate) fn outage(world: &mut Simulation, nodes: &[HostIndex], lasts: Duration) {
     let (away, others) = nodes.split_last().unwrap();
     world.cut(others, &[*away]);
     world.run_for(lasts);
-    world.mend();
+    world.heal();
     world.run_for(5 * SECOND);
 }
 
 #[test]
-fn a_host_may_be_away_for_half_a_second_and_for_longer_where_datagrams_get_lost() {
+fn short_outage_is_tolerated_and_longer_under_packet_loss() {
     for (count, seed) in [3, 10].into_iter().flat_map(|count| (0..20).map(move |seed| (count, seed))) {
         let (mut world, nodes) = settled(seed, count);
         world.run_for(Duration::from_millis(seed * 37));
@@ -115,7 +119,7 @@ fn a_host_may_be_away_for_half_a_second_and_for_longer_where_datagrams_get_lost(
         assert_eq!(failures(&world), [], "{count} members, seed {seed}");
         world.network.udp_cuts.extend(nodes.iter().map(|node| (*node, (node + 1) % count)));
         world.run_for(5 * SECOND);
-        world.mend();
+        world.heal();
         outage(&mut world, &nodes, SECOND * 8 / 10);
         assert_eq!(failures(&world), [], "after loss, {count} members, seed {seed}");
     }
@@ -124,7 +128,7 @@ fn a_host_may_be_away_for_half_a_second_and_for_longer_where_datagrams_get_lost(
 /// When loss starts suddenly, nodes have no history of it and could mistake a failed connection for an unreachable
 /// host.
 #[test]
-fn the_onset_of_loss_is_no_failure() {
+fn sudden_packet_loss_causes_no_failures() {
     for (count, loss) in [(3, 0.25), (3, 0.5), (5, 0.5), (10, 0.5)] {
         let fails = |seed: &u64| {
             let (mut world, _) = settled(*seed, count);
@@ -138,9 +142,9 @@ fn the_onset_of_loss_is_no_failure() {
 }
 
 #[test]
-fn lost_packets_are_no_failures() {
+fn packet_loss_causes_no_failures() {
     for (loss, allowed) in [(0.1, 0), (0.25, 0), (0.4, 0), (0.5, 2)] {
-        for seed in 0..share::of(5) {
+        for seed in 0..share::scaled(5) {
             let (mut world, _) = cluster(seed, 10);
             world.network.loss = loss;
             world.run_for(180 * SECOND);
@@ -153,7 +157,7 @@ fn lost_packets_are_no_failures() {
 
 /// Asserts that packet loss alone causes no member to be declared failed or to renew its identity. Size matters: a
 /// cluster of two has no member for indirect probes, and a cluster of three has only one.
-fn assert_bears(count: usize, loss: f64, seeds: u64, time: Duration) {
+fn assert_tolerates_loss(count: usize, loss: f64, seeds: u64, time: Duration) {
     for seed in 0..seeds {
         let (mut world, nodes) = cluster(seed, count);
         world.network.loss = loss;
@@ -167,29 +171,29 @@ fn assert_bears(count: usize, loss: f64, seeds: u64, time: Duration) {
     }
 }
 
-fn assert_all_sizes_bear(seeds: u64, time: Duration) {
+fn assert_all_sizes_tolerate_loss(seeds: u64, time: Duration) {
     for count in [2, 3, 5, 10] {
         for loss in [0.0, 0.01, 0.05, 0.1, 0.2] {
-            assert_bears(count, loss, seeds, time);
+            assert_tolerates_loss(count, loss, seeds, time);
         }
     }
 }
 
 #[test]
-fn lost_packets_make_no_member_fail_or_renew_itself_in_clusters_of_any_size() {
-    assert_all_sizes_bear(share::of(2), 240 * SECOND);
+fn packet_loss_causes_no_failure_or_renewal_at_any_size() {
+    assert_all_sizes_tolerate_loss(share::scaled(2), 240 * SECOND);
 }
 
 #[test]
 #[ignore = "takes minutes: the same for longer"]
-fn lost_packets_make_nobody_fail_or_renew_himself_for_an_hour() {
-    assert_all_sizes_bear(10, 3_600 * SECOND);
+fn packet_loss_causes_no_failure_or_renewal_for_one_hour() {
+    assert_all_sizes_tolerate_loss(10, 3_600 * SECOND);
 }
 
 #[test]
-fn a_pause_accuses_nobody_else_and_a_short_one_is_no_failure() {
+fn pause_fails_no_peer_and_short_pause_is_tolerated() {
     for (pause_ms, seeds) in [(500, 20), (950, 20), (1_000, 20), (5_000, 10), (20_000, 5)] {
-        for seed in 0..share::of(seeds) {
+        for seed in 0..share::scaled(seeds) {
             let (mut world, nodes) = settled(seed, 10);
             world.run_for(Duration::from_millis(seed * 53));
             world.pause(3);
@@ -197,7 +201,7 @@ fn a_pause_accuses_nobody_else_and_a_short_one_is_no_failure() {
             world.resume(3);
             world.run_for(10 * SECOND);
             let failed = failures(&world);
-            let wrong = |failure: &&Change| failure.subject != 3 || pause_ms <= 1_000;
+            let wrong = |failure: &&ObservedStatusChange| failure.subject != 3 || pause_ms <= 1_000;
             assert_eq!(failed.iter().find(wrong), None, "{pause_ms} ms, seed {seed}");
             assert!(world.all_agree(&nodes), "{pause_ms} ms, seed {seed}: not together again");
         }
@@ -206,8 +210,8 @@ fn a_pause_accuses_nobody_else_and_a_short_one_is_no_failure() {
 
 /// The member repeatedly stalls for 2 s and runs for 250 ms.
 #[test]
-fn a_half_dead_member_is_marked_degraded_and_does_not_flap() {
-    for seed in 0..share::of(20) {
+fn repeatedly_stalling_member_is_degraded_without_flapping() {
+    for seed in 0..share::scaled(20) {
         let (mut world, nodes) = settled(seed, 10);
         let healthy: Vec<_> = nodes.iter().copied().filter(|node| *node != 4).collect();
         let begin = world.elapsed();
@@ -237,11 +241,11 @@ fn a_half_dead_member_is_marked_degraded_and_does_not_flap() {
 /// after a minute in which it was not needed, even if packet loss causes occasional suspicions. A later failure is then
 /// detected as fast as any other.
 #[test]
-fn the_patience_with_a_member_that_came_back_ends_a_minute_after_its_last_outage() {
+fn extended_suspicion_timeout_expires_after_one_minute() {
     for seed in 0..8 {
         let (mut world, nodes) = settled(seed, 5);
         let (gone, others) = nodes.split_last().unwrap();
-        let outage = |world: &mut World, seconds: u32| {
+        let outage = |world: &mut Simulation, seconds: u32| {
             let before = failures(world).len();
             world.pause(*gone);
             world.run_for(seconds * SECOND);
@@ -263,31 +267,31 @@ fn the_patience_with_a_member_that_came_back_ends_a_minute_after_its_last_outage
         let late = suspected.is_some_and(|change| world.elapsed() - change.at < 50 * SECOND);
         world.run_for(2 * SECOND);
         world.cut(others, &[*gone]);
-        let known = world.run_until(30 * SECOND, |world| world.all_say(others, *gone, Failed));
+        let known = world.run_until(30 * SECOND, |world| world.all_report_status(others, *gone, Failed));
         eprintln!("seed {seed}: known after {known:?}, suspected meanwhile: {late}");
         assert!(known.is_some_and(|after| after <= 3 * SECOND), "seed {seed}: {known:?}");
     }
 }
 
 #[test]
-fn one_bad_prober_alone_kills_nobody() {
+fn single_faulty_prober_causes_no_failures() {
     for seed in 0..10 {
         let (mut world, nodes) = settled(seed, 10);
         // Node 0 can send but receives nothing.
         nodes[1..].iter().for_each(|node| world.cut_one_way(*node, 0));
         world.run_for(30 * SECOND);
-        let wrong = |failure: &&Change| failure.observer != 0 && failure.subject != 0;
+        let wrong = |failure: &&ObservedStatusChange| failure.observer != 0 && failure.subject != 0;
         assert_eq!(failures(&world).iter().find(wrong), None, "seed {seed}");
     }
 }
 
 #[test]
-fn streams_show_that_members_are_alive_if_datagrams_are_blocked() {
+fn tcp_probes_keep_members_alive_if_udp_is_blocked() {
     let (mut world, _) = settled(1, 3);
     world.network.udp_cuts.extend([(0, 1), (1, 0)]);
     world.run_for(60 * SECOND);
     assert_eq!(failures(&world), [], "a helper or a stream always brings an answer");
-    let reach = |world: &mut World, of| world.member(0, of).unwrap().reach;
+    let reach = |world: &mut Simulation, of| world.member(0, of).unwrap().reach;
     assert!(
         matches!(reach(&mut world, 1), Some(Reach::Stream | Reach::Others)),
         "{:?}",
@@ -300,11 +304,11 @@ fn streams_show_that_members_are_alive_if_datagrams_are_blocked() {
     world.run_for(60 * SECOND);
     assert_eq!(failures(&world), [], "of two, no helper");
     assert_eq!(reach(&mut world, 1), Some(Reach::Stream));
-    assert!(world.all_say(&[0], 1, Alive));
+    assert!(world.all_report_status(&[0], 1, Alive));
 }
 
 #[test]
-fn round_trips_are_known() {
+fn round_trip_times_are_measured() {
     let (world, _) = settled(1, 5);
     for node in 1..5 {
         let rtt = world.member(0, node).unwrap().rtt.unwrap();
@@ -313,7 +317,7 @@ fn round_trips_are_known() {
 }
 
 /// Returns the percentage of samples in which a member is marked degraded, over a minute of uniform packet `loss`.
-fn marked_percent(count: usize, loss: f64) -> f64 {
+fn degraded_percent(count: usize, loss: f64) -> f64 {
     let (mut marks, mut looks) = (0.0, 0.0);
     for seed in 0..4 {
         let (mut world, nodes) = settled(seed, count);
@@ -334,19 +338,19 @@ fn marked_percent(count: usize, loss: f64) -> f64 {
 /// Uniform loss must not mark every member degraded. Clusters of three are excluded, because there a single peer makes
 /// half of the reports about a member.
 #[test]
-fn lost_packets_mark_hardly_anybody_as_degraded() {
-    for (count, loss, most) in [(10, 0.1, 0.0), (40, 0.1, 0.0), (10, 0.25, 6.0), (40, 0.25, 7.0)] {
-        let percent = marked_percent(count, loss);
-        assert!(percent <= most, "{count} members, {loss} lost: {percent} %");
+fn uniform_loss_rarely_marks_members_degraded() {
+    for (count, loss, max) in [(10, 0.1, 0.0), (40, 0.1, 0.0), (10, 0.25, 6.0), (40, 0.25, 7.0)] {
+        let percent = degraded_percent(count, loss);
+        assert!(percent <= max, "{count} members, {loss} lost: {percent} %");
     }
 }
 
 /// A node sends its own probe when it is probed, and gets the reply shortly after. Wake-ups are half of an idle agent's
 /// cost.
 #[test]
-fn a_node_at_rest_wakes_little_more_than_twice_in_a_period() {
+fn idle_node_wakes_about_twice_per_probe_period() {
     for (count, clocks_differ_ms) in [(3, 0), (10, 0), (60, 0), (10, 100)] {
-        let mut world = World::new(1);
+        let mut world = Simulation::new(1);
         let nodes = world.add_hosts(count, "chronik");
         nodes.iter().for_each(|node| world.set_skew(*node, clocks_differ_ms * i64::from(node % 2 == 0)));
         world.start_all(&nodes);

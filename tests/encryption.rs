@@ -11,56 +11,56 @@ use std::{
 use chronik_agent::wire::{self, Kind};
 
 use crate::{
-    awaiting::within,
-    cluster::{addrs, all_say, loopback},
-    running::{Agent, Dir, Ended, run},
+    awaiting::poll_until,
+    cluster::{addrs, all_list_members, loopback},
+    running::{AgentProcess, CliOutput, TestDir, run},
 };
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A generated gossip key and its id.
-struct NewKey {
+struct GeneratedKey {
     text: String,
     id: String,
 }
 
-fn keygen() -> NewKey {
-    let Ended { code, out: key, .. } = run(["keygen"]);
+fn keygen() -> GeneratedKey {
+    let CliOutput { code, stdout: key, .. } = run(["keygen"]);
     assert_eq!(code, 0);
     let text = key.trim().to_owned();
     let id = wire::Key::parse(&text).expect("keygen prints keys").id().to_string();
-    NewKey { text, id }
+    GeneratedKey { text, id }
 }
 
-fn write_keys(dir: &Dir, keys: &[&str]) {
-    dir.private("keys", &keys.join("\n"));
+fn write_keys(dir: &TestDir, keys: &[&str]) {
+    dir.private_file("keys", &keys.join("\n"));
 }
 
-fn start(name: &str, addr: &str, seeds: &str, keys: &[&str]) -> Agent {
-    let dir = Dir::new();
+fn start(name: &str, addr: &str, seeds: &str, keys: &[&str]) -> AgentProcess {
+    let dir = TestDir::new();
     let own = ["--node-name", name, "--bind", addr, "--join", seeds];
     if keys.is_empty() {
-        return Agent::launch(dir, &own);
+        return AgentProcess::launch(dir, &own);
     }
     write_keys(&dir, keys);
-    Agent::launch(
+    AgentProcess::launch(
         dir,
         &[own.as_slice(), &["--encrypt-key-file", "DIR/keys", "--require-encryption"]].concat(),
     )
 }
 
-fn trio(key: &str) -> ([Agent; 3], Vec<String>, String) {
+fn start_encrypted_trio(key: &str) -> ([AgentProcess; 3], Vec<String>, String) {
     let (addrs, seeds) = addrs(3);
     let names = ["a", "b", "c"];
     let agents = std::array::from_fn(|n| start(names[n], &addrs[n], &seeds, &[key]));
-    within(SOON, || all_say(&agents, &ALL));
+    poll_until(TIMEOUT, || all_list_members(&agents, &ALL_ALIVE));
     (agents, addrs, seeds)
 }
 
-const ALL: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
+const ALL_ALIVE: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
 
 /// Returns each member's key ids, sorted by member name. The first id is the primary key.
-fn keyrings(agent: &Agent) -> Vec<(String, Vec<String>)> {
+fn keyrings(agent: &AgentProcess) -> Vec<(String, Vec<String>)> {
     let answer = agent.get("/v1/keys").json();
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
     let row = |member: &serde_json::Value| {
@@ -72,45 +72,45 @@ fn keyrings(agent: &Agent) -> Vec<(String, Vec<String>)> {
 }
 
 /// Checks that three members have exactly these keys.
-fn all_have(agent: &Agent, keys: &[&str]) -> Result<(), String> {
+fn all_have_keys(agent: &AgentProcess, keys: &[&str]) -> Result<(), String> {
     let found = keyrings(agent);
     let right = found.iter().all(|(_, found)| found == keys);
     if right && found.len() == 3 { Ok(()) } else { Err(format!("{found:?}")) }
 }
 
 #[test]
-fn the_keys_of_a_running_cluster_change_and_no_member_is_called_failed() {
-    let NewKey { text: one, id: first } = keygen();
-    let NewKey { text: two, id: second } = keygen();
-    let ([a, b, mut c], ..) = trio(&one);
-    let keys = |args: &[&str]| run([&["keys"], args, &[&a.at()]].concat());
-    let fresh = Dir::new();
+fn key_rotation_causes_no_failures() {
+    let GeneratedKey { text: one, id: first } = keygen();
+    let GeneratedKey { text: two, id: second } = keygen();
+    let ([a, b, mut c], ..) = start_encrypted_trio(&one);
+    let keys = |args: &[&str]| run([&["keys"], args, &[&a.http_flag()]].concat());
+    let fresh = TestDir::new();
     let file = fresh.file("new", &two);
-    let Ended { code, out: table, error } = keys(&["install", &file]);
+    let CliOutput { code, stdout: table, stderr: error } = keys(&["install", &file]);
     assert_eq!((code, error.as_str()), (0, ""), "{table}");
-    all_have(&a, &[&first, &second]).unwrap();
+    all_have_keys(&a, &[&first, &second]).unwrap();
     // Every member must have a key before it is used, so switching to a key that is not installed is refused.
-    let Ended { code, out: table, .. } = keys(&["use", "00000000"]);
+    let CliOutput { code, stdout: table, .. } = keys(&["use", "00000000"]);
     assert!(
         code == 1 && table.matches("key 00000000 is not in the keyring: install it first").count() == 3,
         "{table}"
     );
-    let Ended { code, out: table, .. } = keys(&["use", &second]);
+    let CliOutput { code, stdout: table, .. } = keys(&["use", &second]);
     assert_eq!(code, 0, "{table}");
-    let Ended { code, out: table, .. } = keys(&["remove", &second]);
+    let CliOutput { code, stdout: table, .. } = keys(&["remove", &second]);
     assert!(
         code == 1 && table.contains("is the primary key, used for sending: use another one first"),
         "{table}"
     );
     // A member that is down is reported, and takes part in the rotation again once it is back.
     c.kill();
-    let Ended { code, out: table, .. } = keys(&["list"]);
+    let CliOutput { code, stdout: table, .. } = keys(&["list"]);
     assert!(code == 1 && table.contains("connection refused: nothing listens there"), "{table}");
     c.restart();
-    within(SOON, || all_say([&a, &b, &c], &ALL));
-    let Ended { code, out: table, .. } = keys(&["remove", &first]);
+    poll_until(TIMEOUT, || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    let CliOutput { code, stdout: table, .. } = keys(&["remove", &first]);
     assert_eq!(code, 0, "{table}");
-    all_have(&b, &[&second]).unwrap();
+    all_have_keys(&b, &[&second]).unwrap();
     for agent in [&a, &b, &c] {
         let on_disk = fs::read_to_string(agent.dir.0.join("keys")).unwrap();
         assert_eq!(on_disk.trim(), two);
@@ -125,10 +125,10 @@ fn the_keys_of_a_running_cluster_change_and_no_member_is_called_failed() {
 }
 
 #[test]
-fn a_member_that_cannot_write_its_keys_says_so_and_stays() {
-    let NewKey { text: one, id: first } = keygen();
-    let NewKey { text: two, id: second } = keygen();
-    let ([a, b, c], ..) = trio(&one);
+fn member_with_unwritable_key_file_reports_error_and_stays() {
+    let GeneratedKey { text: one, id: first } = keygen();
+    let GeneratedKey { text: two, id: second } = keygen();
+    let ([a, b, c], ..) = start_encrypted_trio(&one);
     // A directory in the way of the new file stops even root from writing it.
     fs::create_dir(c.dir.0.join(".keys.chronik-agent")).unwrap();
     let answer = a.post("/v1/keys/install", &format!("{{\"key\":\"{two}\"}}")).json();
@@ -142,30 +142,31 @@ fn a_member_that_cannot_write_its_keys_says_so_and_stays() {
     fs::remove_dir(c.dir.0.join(".keys.chronik-agent")).unwrap();
     let answer = a.post("/v1/keys/install", &format!("{{\"key\":\"{two}\"}}")).json();
     assert_eq!(answer["done"], true, "{answer}");
-    all_say([&a, &b, &c], &ALL).unwrap();
+    all_list_members([&a, &b, &c], &ALL_ALIVE).unwrap();
 }
 
 #[test]
-fn another_key_is_named_on_both_sides_and_mended_by_the_file_alone() {
-    let NewKey { text: one, id: first } = keygen();
-    let NewKey { text: two, id: second } = keygen();
-    let ([a, b, c], _, seeds) = trio(&one);
+fn key_mismatch_is_reported_by_both_sides_and_fixed_via_file() {
+    let GeneratedKey { text: one, id: first } = keygen();
+    let GeneratedKey { text: two, id: second } = keygen();
+    let ([a, b, c], _, seeds) = start_encrypted_trio(&one);
     let d = start("d", &loopback().to_string(), &seeds, &[&two]);
-    let sees = |agent: &Agent, id: &str| {
+    let sees = |agent: &AgentProcess, id: &str| {
         let last = agent.get("/v1/info").json()["encryption"]["last_undecryptable"].clone();
         let error = last["error"].as_str().unwrap_or_default();
         let wanted = format!("wrong key: it is encrypted under key {id}");
         if error.starts_with(&wanted) { Ok(()) } else { Err(format!("{last}")) }
     };
-    within(SOON, || sees(&a, &second));
-    let Ended { code, out: text, .. } = run(["join", &d.at(), seeds.split(',').next().unwrap()]);
+    poll_until(TIMEOUT, || sees(&a, &second));
+    let CliOutput { code, stdout: text, .. } =
+        run(["join", &d.http_flag(), seeds.split(',').next().unwrap()]);
     assert!(code == 1 && text.contains("wrong key, or no chronik-agent there"), "{text}");
-    all_say([&a, &b, &c], &ALL).unwrap();
-    all_say([&d], &[("d", "alive")]).unwrap();
+    all_list_members([&a, &b, &c], &ALL_ALIVE).unwrap();
+    all_list_members([&d], &[("d", "alive")]).unwrap();
     // A bad file changes nothing; a good one lets it join, without a restart.
     write_keys(&d.dir, &["nonsense"]);
     d.signal("HUP");
-    let trouble = || {
+    let problem = || {
         let trouble = d.get("/v1/info").json()["encryption"]["trouble"].clone();
         let text = trouble.as_str().unwrap_or_default();
         if text.ends_with(
@@ -176,17 +177,17 @@ fn another_key_is_named_on_both_sides_and_mended_by_the_file_alone() {
             Err(format!("{trouble}"))
         }
     };
-    within(SOON, trouble);
+    poll_until(TIMEOUT, problem);
     write_keys(&d.dir, &[&one]);
-    within(SOON, || all_say([&a, &b, &c, &d], &[&ALL[..], &[("d", "alive")]].concat()));
+    poll_until(TIMEOUT, || all_list_members([&a, &b, &c, &d], &[&ALL_ALIVE[..], &[("d", "alive")]].concat()));
     assert_eq!(d.get("/v1/info").json()["encryption"]["sends"], first);
     assert_eq!(d.get("/v1/info").json()["encryption"]["trouble"], serde_json::Value::Null);
 }
 
 #[test]
-fn without_the_key_nobody_is_answered_a_single_byte() {
+fn peer_without_key_gets_no_response() {
     let one = keygen().text;
-    let ([a, b, c], addrs, _) = trio(&one);
+    let ([a, b, c], addrs, _) = start_encrypted_trio(&one);
     let to: SocketAddr = format!("{}:7946", addrs[0]).parse().unwrap();
     let socket = UdpSocket::bind((loopback(), 0)).unwrap();
     let cluster = "chronik".parse().unwrap();
@@ -204,7 +205,7 @@ fn without_the_key_nobody_is_answered_a_single_byte() {
     for frame in &frames {
         socket.send_to(frame, to).unwrap();
         let mut stream = TcpStream::connect(to).unwrap();
-        stream.set_read_timeout(Some(SOON)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(&u32::try_from(frame.len()).unwrap().to_be_bytes()).unwrap();
         stream.write_all(frame).unwrap();
         let mut answer = Vec::new();
@@ -213,21 +214,21 @@ fn without_the_key_nobody_is_answered_a_single_byte() {
         assert!(answer.is_empty(), "{frame:?} was answered {answer:?}");
     }
     // Wait until all frames have been read, by which time any reply would have been sent.
-    within(SOON, || {
+    poll_until(TIMEOUT, || {
         let refused = a.get("/v1/info").json()["counters"]["refused"].as_u64().unwrap() - before;
         if refused >= 2 * frames.len() as u64 { Ok(()) } else { Err(format!("{refused} refused")) }
     });
     socket.set_nonblocking(true).unwrap();
     let answered = socket.recv_from(&mut [0; 2048]);
     assert!(answered.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "a datagram was answered");
-    all_say([&a, &b, &c], &ALL).unwrap();
+    all_list_members([&a, &b, &c], &ALL_ALIVE).unwrap();
 }
 
 #[test]
-fn an_agent_that_is_to_encrypt_does_not_start_without_a_good_key() {
-    let dir = Dir::new();
+fn encrypting_agent_does_not_start_without_valid_key() {
+    let dir = TestDir::new();
     let check = |more: &[&str]| {
-        let Ended { code, error, .. } =
+        let CliOutput { code, stderr: error, .. } =
             run([&["--check", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0"], more].concat());
         (code, error)
     };
@@ -248,8 +249,8 @@ fn an_agent_that_is_to_encrypt_does_not_start_without_a_good_key() {
 }
 
 #[test]
-fn an_agent_without_keys_says_how_to_get_them() {
-    let agent = Agent::start(&[]);
+fn keys_endpoint_explains_how_to_enable_encryption() {
+    let agent = AgentProcess::start(&[]);
     let (status, detail) = agent.get("/v1/keys").problem();
     assert_eq!(
         (status, detail.as_str()),

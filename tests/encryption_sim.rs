@@ -7,7 +7,7 @@ use chronik_agent::{
     wire::{Key, KeyChange, Keyring},
 };
 
-use crate::sim::{Node, World};
+use crate::sim::{HostIndex, Simulation};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -21,8 +21,8 @@ fn keyring(sends: u8, others: &[u8]) -> Keyring {
     keyring
 }
 
-fn cluster(seed: u64, count: usize) -> (World, Vec<Node>) {
-    let mut world = World::new(seed);
+fn cluster(seed: u64, count: usize) -> (Simulation, Vec<HostIndex>) {
+    let mut world = Simulation::new(seed);
     world.keyring = Some(keyring(1, &[]));
     let nodes = world.add_hosts(count, "chronik");
     world.start_all(&nodes);
@@ -32,11 +32,11 @@ fn cluster(seed: u64, count: usize) -> (World, Vec<Node>) {
 }
 
 #[test]
-fn clusters_with_a_key_form_as_others_do_whatever_is_lost() {
+fn encrypted_clusters_form_despite_loss() {
     for (count, seeds) in [(2, 5), (3, 5), (10, 3), (30, 1)] {
         for (loss, limit) in [(0.0, 3), (0.1, 10), (0.3, 30)] {
             for seed in 0..seeds {
-                let mut world = World::new(seed);
+                let mut world = Simulation::new(seed);
                 (world.network.loss, world.keyring) = (loss, Some(keyring(1, &[])));
                 let nodes = world.add_hosts(count, "chronik");
                 world.start_all(&nodes);
@@ -50,7 +50,7 @@ fn clusters_with_a_key_form_as_others_do_whatever_is_lost() {
 }
 
 #[test]
-fn nobody_in_a_healthy_cluster_is_suspected_for_want_of_a_proof() {
+fn missing_proof_causes_no_suspicion_in_healthy_cluster() {
     let (mut world, nodes) = cluster(7, 20);
     world.run_for(60 * SECOND);
     assert!(world.all_agree(&nodes));
@@ -63,36 +63,36 @@ fn nobody_in_a_healthy_cluster_is_suspected_for_want_of_a_proof() {
 fn crash_and_restart(seed: u64) {
     let (mut world, nodes) = cluster(seed, 5);
     world.crash(4);
-    let failed = |world: &World| nodes[..4].iter().all(|node| world.status(*node, 4) == Some(Failed));
+    let failed = |world: &Simulation| nodes[..4].iter().all(|node| world.status(*node, 4) == Some(Failed));
     assert!(world.run_until(20 * SECOND, failed).is_some(), "the crash is not noticed");
     world.start(4);
     assert!(world.run_until(10 * SECOND, |world| world.all_agree(&nodes)).is_some(), "it is not back");
 }
 
 #[test]
-fn a_member_that_crashes_is_called_failed_and_one_that_restarts_is_back() {
+fn crashed_member_fails_and_rejoins_after_restart() {
     crash_and_restart(3);
 }
 
-fn parted(seed: u64) {
+fn check_partition_heals(seed: u64) {
     let (mut world, nodes) = cluster(seed, 6);
     world.cut(&nodes[..3], &nodes[3..]);
     world.run_for(60 * SECOND);
     assert_eq!(world.status(0, 5), Some(Failed));
-    world.mend();
+    world.heal();
     assert!(world.run_until(30 * SECOND, |world| world.all_agree(&nodes)).is_some(), "they do not heal");
 }
 
 #[test]
-fn halves_that_were_parted_heal() {
-    parted(4);
+fn partition_heals() {
+    check_partition_heals(4);
 }
 
-fn stranger(seed: u64, theirs: Option<u8>) {
+fn check_foreign_key(seed: u64, theirs: Option<u8>) {
     let theirs = theirs.map(|key| keyring(key, &[]));
     let (mut world, nodes) = cluster(seed, 3);
     world.keyring = theirs.clone();
-    let stranger = world.add_host("chronik", vec![World::addr_of(0)]);
+    let stranger = world.add_host("chronik", vec![Simulation::addr_of(0)]);
     world.start(stranger);
     world.run_for(60 * SECOND);
     assert!(world.all_agree(&nodes), "they see more than themselves");
@@ -106,15 +106,15 @@ fn stranger(seed: u64, theirs: Option<u8>) {
 }
 
 #[test]
-fn a_node_with_another_key_or_none_stays_outside_and_both_sides_see_why() {
+fn node_with_wrong_or_no_key_is_excluded_and_both_sides_report_it() {
     for theirs in [Some(2), None] {
-        stranger(5, theirs);
+        check_foreign_key(5, theirs);
     }
 }
 
 /// Rotates the key while one member is down. That member can rejoin as long as the others keep the old key, but is not
 /// given the new one. Once they remove the old key, both sides report the mismatch.
-fn away_during_rotation(seed: u64) {
+fn check_down_during_rotation(seed: u64) {
     let (mut world, nodes) = cluster(seed, 8);
     world.crash(7);
     for step in [keyring(1, &[2]), keyring(2, &[1])] {
@@ -160,20 +160,20 @@ fn away_during_rotation(seed: u64) {
 }
 
 #[test]
-fn a_member_that_is_away_during_a_rotation_is_not_stranded() {
+fn member_down_during_rotation_can_rejoin() {
     for seed in 0..2 {
-        away_during_rotation(seed);
+        check_down_during_rotation(seed);
     }
 }
 
 fn replay(seed: u64, restarted: bool) {
     let (mut world, nodes) = cluster(seed, 4);
-    world.traffic.tape = Some(Vec::new());
+    world.traffic.recording = Some(Vec::new());
     world.run_for(20 * SECOND);
     // The recording also includes this node's leave message and shutdown.
     world.leave(3);
     world.run_for(40 * SECOND);
-    let tape = world.traffic.tape.take().unwrap();
+    let tape = world.traffic.recording.take().unwrap();
     assert!(tape.len() > 100, "{} packets", tape.len());
     if restarted {
         world.crash(0);
@@ -183,7 +183,7 @@ fn replay(seed: u64, restarted: bool) {
         assert!(world.run_until(10 * SECOND, |world| world.all_agree(&nodes[..3])).is_some());
     }
     let before: Vec<_> = (0..3).map(|node| world.gossip(node).membership().index).collect();
-    assert_eq!(world.play(&tape), 0, "old requests were answered");
+    assert_eq!(world.replay(&tape), 0, "old requests were answered");
     let after: Vec<_> = (0..3).map(|node| world.gossip(node).membership().index).collect();
     assert_eq!(before, after, "restarted: {restarted}");
     let replayed: u64 = (0..3).map(|node| world.gossip(node).counters().replayed).sum();
@@ -191,20 +191,20 @@ fn replay(seed: u64, restarted: bool) {
 }
 
 #[test]
-fn datagrams_sent_again_change_nothing() {
+fn replayed_datagrams_have_no_effect() {
     for restarted in [false, true] {
         replay(8, restarted);
     }
 }
 
 /// Rotates the key under 10 % packet loss, with one member that is down at first and is updated once it is back.
-fn change_of_keys(seed: u64) {
+fn check_key_rotation(seed: u64) {
     let (mut world, nodes) = cluster(seed, 10);
     world.network.loss = 0.1;
     world.crash(9);
-    let settle = |world: &mut World, change: Option<&KeyChange>| {
+    let settle = |world: &mut Simulation, change: Option<&KeyChange>| {
         for _ in 0..20 {
-            let answers = world.ask_keys(0, change.cloned());
+            let answers = world.query_keys(0, change.cloned());
             if answers.iter().all(|answer| {
                 answer
                     .state
@@ -218,7 +218,7 @@ fn change_of_keys(seed: u64) {
     };
     let (new, old) = (key(2), key(1).id());
     world.run_for(30 * SECOND);
-    let answers = world.ask_keys(0, Some(KeyChange::Install(new.clone())));
+    let answers = world.query_keys(0, Some(KeyChange::Install(new.clone())));
     let missing: Vec<_> = answers.iter().filter(|answer| answer.state.is_err()).collect();
     assert_eq!(missing.len(), 1, "{missing:?}");
     world.keyring = Some(keyring(1, &[]));
@@ -235,6 +235,6 @@ fn change_of_keys(seed: u64) {
 }
 
 #[test]
-fn the_keys_change_over_the_cluster() {
-    change_of_keys(9);
+fn key_rotation_reaches_all_members() {
+    check_key_rotation(9);
 }

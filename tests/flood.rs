@@ -16,22 +16,22 @@ use std::{
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::{
-    awaiting::{now, within},
-    cluster::all_say,
+    awaiting::{now, poll_until},
+    cluster::all_list_members,
     environment,
-    hostile::{assert_none_was_called_failed, datagram, gossip_addr, rss_mb, tapped_trio},
-    running::{Agent, Dir},
+    hostile::{assert_none_declared_failed, datagram, gossip_addr, rss_mb, tapped_trio},
+    running::{AgentProcess, TestDir},
 };
 
 /// Length of the flood in an ordinary test run.
 const SECONDS: u64 = 4;
 /// Datagrams per second, summed over all senders.
-const A_SECOND: u64 = 100_000;
+const DATAGRAMS_PER_SECOND: u64 = 100_000;
 const SENDERS: u64 = 2;
 /// Maximum resident memory. An idle agent uses 10 to 15 MB in a debug build.
-const RSS_MB: u64 = 96;
+const MAX_RSS_MB: u64 = 96;
 /// Maximum p99 API latency, allowing for the senders, agents and other tests sharing the CPUs.
-const PROMPT: Duration = Duration::from_secs(1);
+const MAX_LATENCY: Duration = Duration::from_secs(1);
 
 /// Sends one sender's share of the flood until `stop` is set; returns how many datagrams came back.
 fn send_flood(to: SocketAddr, datagrams: Vec<Vec<u8>>, stop: Arc<AtomicBool>, sent: Arc<AtomicU64>) -> u64 {
@@ -46,7 +46,7 @@ fn send_flood(to: SocketAddr, datagrams: Vec<Vec<u8>>, stop: Arc<AtomicBool>, se
         socket.send_to(datagram, to).ok();
         mine += 1;
         while mine.is_multiple_of(64)
-            && begin.elapsed().as_secs_f64() * ((A_SECOND / SENDERS) as f64) < mine as f64
+            && begin.elapsed().as_secs_f64() * ((DATAGRAMS_PER_SECOND / SENDERS) as f64) < mine as f64
         {
             thread::yield_now();
         }
@@ -57,19 +57,19 @@ fn send_flood(to: SocketAddr, datagrams: Vec<Vec<u8>>, stop: Arc<AtomicBool>, se
     std::iter::from_fn(|| socket.recv_from(&mut answer).ok()).count() as u64
 }
 
-fn taken_in(agent: &Agent) -> u64 {
+fn datagrams_received(agent: &AgentProcess) -> u64 {
     agent.get("/v1/info").json()["counters"]["datagrams_in"].as_u64().unwrap()
 }
 
 #[test]
-fn a_flood_at_one_of_three_is_no_failure() {
+fn datagram_flood_causes_no_failures() {
     flood(&[]);
 }
 
 #[test]
-fn a_flood_at_one_of_three_that_have_a_key_is_not_answered() {
-    let dir = Dir::new();
-    let answered = flood(&["--encrypt-key-file", &dir.group_key()]);
+fn encrypted_agent_does_not_answer_flood() {
+    let dir = TestDir::new();
+    let answered = flood(&["--encrypt-key-file", &dir.gossip_key_file()]);
     assert_eq!(answered, 0, "answers to senders without the key");
 }
 
@@ -94,14 +94,14 @@ fn flood(flags: &[&str]) -> u64 {
             thread::spawn(move || send_flood(to, datagrams, stop, sent))
         })
         .collect();
-    let (before, begin) = (taken_in(&a), now());
+    let (before, begin) = (datagrams_received(&a), now());
     let mut took = Vec::new();
     while begin.elapsed() < Duration::from_secs(seconds) {
         let asked = now();
         assert_eq!(a.get("/v1/members").status(), 200);
         took.push(asked.elapsed());
     }
-    let after = taken_in(&a);
+    let after = datagrams_received(&a);
     let elapsed = begin.elapsed().as_secs_f64();
     stop.store(true, Ordering::Relaxed);
     let answered = senders.into_iter().map(|sender| sender.join().unwrap()).sum();
@@ -118,11 +118,11 @@ fn flood(flags: &[&str]) -> u64 {
         rss_mb(&a)
     );
     assert!(after - before > 10_000 * seconds, "no flood: {}", after - before);
-    assert!(at(0.99) < PROMPT, "{:?}", at(0.99));
-    assert!(rss_mb(&a) < RSS_MB, "{} MB", rss_mb(&a));
-    within(Duration::from_secs(5), || {
-        all_say([&a, &b, &c], &[("a", "alive"), ("b", "alive"), ("c", "alive")])
+    assert!(at(0.99) < MAX_LATENCY, "{:?}", at(0.99));
+    assert!(rss_mb(&a) < MAX_RSS_MB, "{} MB", rss_mb(&a));
+    poll_until(Duration::from_secs(5), || {
+        all_list_members([&a, &b, &c], &[("a", "alive"), ("b", "alive"), ("c", "alive")])
     });
-    assert_none_was_called_failed(&[&a, &b, &c]);
+    assert_none_declared_failed(&[&a, &b, &c]);
     answered
 }

@@ -7,41 +7,41 @@ use serde_json::{Value, json};
 use crate::{
     awaiting::now,
     cluster::{self, loopback},
-    running::{Agent, Dir, Ended, program, run},
+    running::{AgentProcess, CliOutput, TestDir, agent_command, run},
 };
 
 /// Timeout for one step, generous even on a shared machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Path that reads the bootstrap decision without counting as the local server's request for it.
-pub(crate) const LOOK: &str = "/v1/bootstrap?look=true";
+pub(crate) const PEEK_DECISION_PATH: &str = "/v1/bootstrap?look=true";
 
 /// The directory, the addresses and the name that an agent keeps over restarts.
-pub(crate) struct Place {
-    pub(crate) dir: Rc<Dir>,
+pub(crate) struct AgentSlot {
+    pub(crate) dir: Rc<TestDir>,
     pub(crate) gossip: String,
     http: String,
     name: String,
 }
 
-impl Place {
-    pub(crate) fn start(&self, flags: &[&str]) -> Agent {
+impl AgentSlot {
+    pub(crate) fn start(&self, flags: &[&str]) -> AgentProcess {
         let own =
             ["--profile", "local", "--bind", &self.gossip, "--http", &self.http, "--node-name", &self.name];
-        Agent::launch(self.dir.clone(), &[&own, flags].concat())
+        AgentProcess::launch(self.dir.clone(), &[&own, flags].concat())
     }
 
-    pub(crate) fn start_server(&self, seeds: &str) -> Agent {
+    pub(crate) fn start_server(&self, seeds: &str) -> AgentProcess {
         self.start(&["--bootstrap-expect", "3", "--join", seeds])
     }
 }
 
 /// Returns `count` agent locations, each on its own loopback address so that its ports are free.
-pub(crate) fn places(count: usize) -> Vec<Place> {
+pub(crate) fn agent_slots(count: usize) -> Vec<AgentSlot> {
     let place = |number: usize| {
         let addr = loopback();
-        Place {
-            dir: Rc::new(Dir::new()),
+        AgentSlot {
+            dir: Rc::new(TestDir::new()),
             gossip: format!("{addr}:7946"),
             http: format!("{addr}:7947"),
             name: format!("node-{number}"),
@@ -50,17 +50,17 @@ pub(crate) fn places(count: usize) -> Vec<Place> {
     (1..=count).map(place).collect()
 }
 
-pub(crate) fn seeds(places: &[Place]) -> String {
+pub(crate) fn seeds(places: &[AgentSlot]) -> String {
     places.iter().map(|place| place.gossip.as_str()).collect::<Vec<_>>().join(",")
 }
 
 /// Long-polls `path` until a response satisfies `met`, and returns that response.
 #[track_caller]
-pub(crate) fn wait_until(agent: &Agent, path: &str, met: impl Fn(&Value) -> bool) -> Value {
+pub(crate) fn wait_until(agent: &AgentProcess, path: &str, met: impl Fn(&Value) -> bool) -> Value {
     let began = now();
     let mut answer = agent.get(path).json();
     while !met(&answer) {
-        assert!(began.elapsed() < PATIENCE, "{path} is still {answer}");
+        assert!(began.elapsed() < TIMEOUT, "{path} is still {answer}");
         let joint = if path.contains('?') { '&' } else { '?' };
         answer = agent.get(&format!("{path}{joint}wait=1s&index={}", answer["index"])).json();
     }
@@ -68,19 +68,19 @@ pub(crate) fn wait_until(agent: &Agent, path: &str, met: impl Fn(&Value) -> bool
 }
 
 #[track_caller]
-pub(crate) fn wait_for_decision(agent: &Agent, decision: &str) -> Value {
+pub(crate) fn wait_for_decision(agent: &AgentProcess, decision: &str) -> Value {
     wait_until(agent, "/v1/bootstrap", |answer| answer["decision"] == decision)
 }
 
 /// Returns the code of the first reason in a decision.
-fn code(answer: &Value) -> &str {
+fn first_reason_code(answer: &Value) -> &str {
     answer["reasons"][0]["code"].as_str().unwrap()
 }
 
 /// Starts agents and waits until they agree on an initial configuration. Returns them and the first agent's decision.
-fn founded(places: &[Place]) -> (Vec<Agent>, Value) {
+fn bootstrap_cluster(places: &[AgentSlot]) -> (Vec<AgentProcess>, Value) {
     let seeds = seeds(places);
-    let agents: Vec<Agent> = places.iter().map(|place| place.start_server(&seeds)).collect();
+    let agents: Vec<AgentProcess> = places.iter().map(|place| place.start_server(&seeds)).collect();
     let answers: Vec<Value> = agents.iter().map(|agent| wait_for_decision(agent, "bootstrap")).collect();
     for answer in &answers {
         assert_eq!(
@@ -93,29 +93,29 @@ fn founded(places: &[Place]) -> (Vec<Agent>, Value) {
 
 /// Starts agents and waits until they agree on an initial configuration, without requesting the decision as a server
 /// would. Returns them and the first agent's decision.
-pub(crate) fn founded_unasked(places: &[Place]) -> (Vec<Agent>, Value) {
-    founded_with(places, &[])
+pub(crate) fn bootstrap_without_polling(places: &[AgentSlot]) -> (Vec<AgentProcess>, Value) {
+    bootstrap_with_flags(places, &[])
 }
 
-/// Does the same as `founded_unasked` with a gossip key, so that an operator directive on one agent applies to all.
-pub(crate) fn founded_with_a_key(places: &[Place]) -> (Vec<Agent>, Value) {
-    founded_with(places, &["--encrypt-key-file", &places[0].dir.group_key()])
+/// Does the same as `bootstrap_without_polling` with a gossip key, so that an operator directive on one agent applies to all.
+pub(crate) fn bootstrap_with_key(places: &[AgentSlot]) -> (Vec<AgentProcess>, Value) {
+    bootstrap_with_flags(places, &["--encrypt-key-file", &places[0].dir.gossip_key_file()])
 }
 
-fn founded_with(places: &[Place], flags: &[&str]) -> (Vec<Agent>, Value) {
+fn bootstrap_with_flags(places: &[AgentSlot], flags: &[&str]) -> (Vec<AgentProcess>, Value) {
     let seeds = seeds(places);
     let flags = [&["--bootstrap-expect", "3", "--join", &seeds], flags].concat();
-    let agents: Vec<Agent> = places.iter().map(|place| place.start(&flags)).collect();
+    let agents: Vec<AgentProcess> = places.iter().map(|place| place.start(&flags)).collect();
     let met = |answer: &Value| answer["decision"] == "bootstrap";
-    let answers: Vec<Value> = agents.iter().map(|agent| wait_until(agent, LOOK, met)).collect();
+    let answers: Vec<Value> = agents.iter().map(|agent| wait_until(agent, PEEK_DECISION_PATH, met)).collect();
     (agents, answers[0].clone())
 }
 
 /// Bootstraps a cluster and reports it as established. Returns the agents and the first agent's decision before the
 /// report.
-pub(crate) fn established(places: &[Place]) -> (Vec<Agent>, Value) {
-    let (agents, answer) = founded(places);
-    assert_eq!(run(["bootstrap", "complete", &agents[0].at()]).code, 0);
+pub(crate) fn establish_cluster(places: &[AgentSlot]) -> (Vec<AgentProcess>, Value) {
+    let (agents, answer) = bootstrap_cluster(places);
+    assert_eq!(run(["bootstrap", "complete", &agents[0].http_flag()]).code, 0);
     for agent in &agents {
         wait_for_decision(agent, "resume");
     }
@@ -125,9 +125,9 @@ pub(crate) fn established(places: &[Place]) -> (Vec<Agent>, Value) {
 /// Three polling servers return with new ids after a failed first start, as after a wiped data directory. They wait
 /// until all are confirmed to have no data, and then get `bootstrap` again.
 #[test]
-fn pollers_whose_first_start_failed_are_told_again_once_they_have_seen_each_other_blank() {
-    let places = places(3);
-    let (agents, _) = founded_unasked(&places);
+fn polling_servers_retry_failed_first_start_once_all_are_empty() {
+    let places = agent_slots(3);
+    let (agents, _) = bootstrap_without_polling(&places);
     let ask = |at: usize, life: &str| {
         let id = format!("{life}-{at}");
         let report = json!({"server_id": id, "has_state": false});
@@ -139,9 +139,9 @@ fn pollers_whose_first_start_failed_are_told_again_once_they_have_seen_each_othe
     }
     let mut told = [false; 3];
     let began = now();
-    assert_eq!(code(&ask(0, "second")), "server_state_lost");
+    assert_eq!(first_reason_code(&ask(0, "second")), "server_state_lost");
     while told != [true; 3] {
-        assert!(began.elapsed() < PATIENCE, "told: {told:?}");
+        assert!(began.elapsed() < TIMEOUT, "told: {told:?}");
         for (at, told) in told.iter_mut().enumerate() {
             *told = *told || ask(at, "second")["decision"] == "bootstrap";
         }
@@ -150,7 +150,7 @@ fn pollers_whose_first_start_failed_are_told_again_once_they_have_seen_each_othe
 
 /// A stale response must not carry the index of a newer one, or the next long poll would miss the change.
 #[test]
-fn servers_that_wait_for_a_change_are_told_at_once() {
+fn long_polling_servers_get_decision_immediately() {
     let (addrs, seeds) = cluster::addrs(3);
     let all = Barrier::new(addrs.len());
     let wait = |addr: &String| {
@@ -177,10 +177,10 @@ fn servers_that_wait_for_a_change_are_told_at_once() {
 
 #[test]
 fn three_servers_start_in_any_order() {
-    let places = places(3);
+    let places = agent_slots(3);
     let seeds = seeds(&places);
     for order in [[2, 0, 1], [1, 2, 0]] {
-        let mut agents: Vec<Agent> = order.iter().map(|at| places[*at].start_server(&seeds)).collect();
+        let mut agents: Vec<AgentProcess> = order.iter().map(|at| places[*at].start_server(&seeds)).collect();
         let began = now();
         let answers: Vec<Value> = agents.iter().map(|agent| wait_for_decision(agent, "bootstrap")).collect();
         let took = began.elapsed();
@@ -200,12 +200,15 @@ fn three_servers_start_in_any_order() {
         for answer in &answers {
             assert_eq!(answer["founders"], answers[0]["founders"]);
             assert_eq!(answer["cluster_id"], answers[0]["cluster_id"]);
-            assert_eq!((&answer["established"], code(answer)), (&json!(false), "server_unknown"));
+            assert_eq!(
+                (&answer["established"], first_reason_code(answer)),
+                (&json!(false), "server_unknown")
+            );
         }
         // Wipe the agents so that the next round bootstraps a new cluster.
         for agent in &mut agents {
             assert_eq!(agent.post("/v1/leave", "").status(), 200);
-            assert_eq!(agent.wait_for_end(), 0);
+            assert_eq!(agent.wait_for_exit(), 0);
         }
         for place in &places {
             fs::remove_dir_all(place.dir.0.join("state")).unwrap();
@@ -214,9 +217,9 @@ fn three_servers_start_in_any_order() {
 }
 
 #[test]
-fn a_restart_changes_nothing_and_a_report_makes_it_resume() {
-    let places = places(3);
-    let (mut agents, answer) = founded(&places);
+fn decision_survives_restart_and_becomes_resume_after_report() {
+    let places = agent_slots(3);
+    let (mut agents, answer) = bootstrap_cluster(&places);
     drop(agents.remove(0));
     let again = places[0].start_server(&seeds(&places));
     assert_eq!(wait_for_decision(&again, "bootstrap")["founders"], answer["founders"]);
@@ -228,7 +231,7 @@ fn a_restart_changes_nothing_and_a_report_makes_it_resume() {
     for agent in &agents {
         let resumed = wait_for_decision(agent, "resume");
         assert_eq!((&resumed["established"], &resumed["config_index"]), (&json!(true), &json!(7)));
-        assert_eq!(run(["wait", "--for", "established", &agent.at()]).code, 0);
+        assert_eq!(run(["wait", "--for", "established", &agent.http_flag()]).code, 0);
     }
     let metrics = agents[0].get("/metrics").body;
     for line in ["chronik_agent_bootstrap_decision{decision=\"resume\"} 1", "chronik_agent_established 1"] {
@@ -238,9 +241,9 @@ fn a_restart_changes_nothing_and_a_report_makes_it_resume() {
 }
 
 #[test]
-fn a_founder_that_is_another_server_now_is_told_to_wait() {
-    let places = places(3);
-    let (agents, _) = founded_unasked(&places);
+fn founder_with_new_server_id_must_wait() {
+    let places = agent_slots(3);
+    let (agents, _) = bootstrap_without_polling(&places);
     let attest = |id: &str| {
         let body = json!({"server_id": id, "has_state": false, "once": true});
         agents[0].put("/v1/server", &body.to_string()).json()
@@ -248,7 +251,7 @@ fn a_founder_that_is_another_server_now_is_told_to_wait() {
     assert_eq!(attest("first")["decision"], "bootstrap");
     assert_eq!(agents[0].get("/v1/bootstrap?server_id=first").json()["decision"], "bootstrap");
     let lost = attest("second");
-    assert_eq!((&lost["decision"], code(&lost)), (&json!("wait"), "server_state_lost"));
+    assert_eq!((&lost["decision"], first_reason_code(&lost)), (&json!("wait"), "server_state_lost"));
     assert_eq!((lost.get("founders"), lost.get("voters"), lost.get("me")), (None, None, None));
     assert_eq!(attest("first")["decision"], "bootstrap");
     let server = agents[0].get("/v1/self").json()["server"].clone();
@@ -258,30 +261,30 @@ fn a_founder_that_is_another_server_now_is_told_to_wait() {
 /// A server that sends heartbeats owns its agent. A second server must wait, and does not take over the first one's
 /// start history.
 #[test]
-fn a_second_server_beside_one_that_runs_is_told_to_wait() {
-    let places = places(3);
-    let (agents, _) = founded_unasked(&places);
+fn second_server_on_same_agent_must_wait() {
+    let places = agent_slots(3);
+    let (agents, _) = bootstrap_without_polling(&places);
     let attest = |id: &str| {
         agents[0].put("/v1/server", &json!({"server_id": id, "has_state": false}).to_string()).json()
     };
     assert_eq!(attest("first")["decision"], "bootstrap");
     assert_eq!(attest("first")["decision"], "bootstrap");
-    assert_eq!(code(&attest("second")), "another_server");
-    assert_eq!(code(&agents[0].get("/v1/bootstrap?server_id=second").json()), "another_server");
+    assert_eq!(first_reason_code(&attest("second")), "another_server");
+    assert_eq!(first_reason_code(&agents[0].get("/v1/bootstrap?server_id=second").json()), "another_server");
     assert_eq!(agents[0].get("/v1/bootstrap?server_id=first").json()["decision"], "bootstrap");
 }
 
 /// The first start fails on all three servers, and their data is removed. They retry only once all three are confirmed
 /// to have no data; while one is missing, none does.
 #[test]
-fn a_first_start_that_failed_on_all_is_tried_again_once_all_are_seen_to_be_blank() {
-    let places = places(3);
-    let (agents, _) = founded_unasked(&places);
+fn failed_first_start_is_retried_once_all_servers_are_empty() {
+    let places = agent_slots(3);
+    let (agents, _) = bootstrap_without_polling(&places);
     let data = |at: usize| places[at].dir.0.join("data").display().to_string();
     let exec = |at: usize, timeout: &str, command: &[&str]| {
         let data = data(at);
-        let exec = ["exec", &agents[at].at(), "--attest", &data, "--timeout", timeout, "--"];
-        program()
+        let exec = ["exec", &agents[at].http_flag(), "--attest", &data, "--timeout", timeout, "--"];
+        agent_command()
             .args([&exec, command].concat())
             .stderr(Stdio::piped())
             .stdout(Stdio::piped())
@@ -316,9 +319,9 @@ fn a_first_start_that_failed_on_all_is_tried_again_once_all_are_seen_to_be_blank
 }
 
 #[test]
-fn a_fourth_server_joins() {
-    let places = places(4);
-    let (_agents, answer) = established(&places[..3]);
+fn fourth_server_joins() {
+    let places = agent_slots(4);
+    let (_agents, answer) = establish_cluster(&places[..3]);
     let fourth = places[3].start_server(&places[1].gossip);
     let began = now();
     let joins = wait_for_decision(&fourth, "join");
@@ -330,12 +333,12 @@ fn a_fourth_server_joins() {
 }
 
 #[test]
-fn a_founder_dies_for_good_and_the_others_restart() {
-    let places = places(3);
-    let (agents, answer) = established(&places);
+fn cluster_restarts_after_permanent_founder_loss() {
+    let places = agent_slots(3);
+    let (agents, answer) = establish_cluster(&places);
     drop(agents);
     let seeds = seeds(&places);
-    let two: Vec<Agent> = places[1..].iter().map(|place| place.start_server(&seeds)).collect();
+    let two: Vec<AgentProcess> = places[1..].iter().map(|place| place.start_server(&seeds)).collect();
     for agent in &two {
         assert_eq!(wait_for_decision(agent, "resume")["cluster_id"], answer["cluster_id"]);
         let quorum = wait_until(agent, "/v1/quorum", |answer| answer["status"] == "quorate");
@@ -345,14 +348,15 @@ fn a_founder_dies_for_good_and_the_others_restart() {
 }
 
 #[test]
-fn an_operator_overrides_and_resets() {
-    let places = places(3);
-    let (agents, before) = founded_unasked(&places);
+fn operator_can_override_and_reset() {
+    let places = agent_slots(3);
+    let (agents, before) = bootstrap_without_polling(&places);
     let ids: Vec<Value> = agents.iter().map(|agent| agent.get("/v1/self").json()["id"].clone()).collect();
     let id = |at: usize| ids[at].as_str().unwrap();
     let two = format!("{},{}", id(0), id(1));
-    let say = |at: usize| run(["bootstrap", "override", &agents[at].at(), "--founders", &two, "--yes"]);
-    let Ended { code, out: told_first, error: remark } = say(0);
+    let say =
+        |at: usize| run(["bootstrap", "override", &agents[at].http_flag(), "--founders", &two, "--yes"]);
+    let CliOutput { code, stdout: told_first, stderr: remark } = say(0);
     assert_eq!(code, 0, "{remark}");
     assert!(remark.starts_with("This bootstraps a new cluster in place of cluster "), "{remark}");
     assert!(
@@ -363,19 +367,20 @@ fn an_operator_overrides_and_resets() {
     );
     assert!(told_first.ends_with(" once the same command has been run on those nodes too\n"), "{told_first}");
     assert_eq!(
-        wait_until(&agents[1], LOOK, |answer| answer["overrides"] != json!([]))["cluster_id"],
+        wait_until(&agents[1], PEEK_DECISION_PATH, |answer| answer["overrides"] != json!([]))["cluster_id"],
         before["cluster_id"]
     );
-    let Ended { code, out: told_all, error } = say(1);
+    let CliOutput { code, stdout: told_all, stderr: error } = say(1);
     assert!(code == 0 && told_all.ends_with(" will be bootstrapped\n"), "{told_all}{error}");
     let another = |answer: &Value| answer["cluster_id"] != before["cluster_id"];
-    let answers: Vec<Value> = agents.iter().map(|agent| wait_until(agent, LOOK, another)).collect();
+    let answers: Vec<Value> =
+        agents.iter().map(|agent| wait_until(agent, PEEK_DECISION_PATH, another)).collect();
     let mut decisions: Vec<&str> =
         answers.iter().map(|answer| answer["decision"].as_str().unwrap()).collect();
     decisions.sort_unstable();
     assert_eq!(decisions, ["bootstrap", "bootstrap", "join"]);
 
-    assert_eq!(run(["bootstrap", "complete", &agents[0].at()]).code, 0);
+    assert_eq!(run(["bootstrap", "complete", &agents[0].http_flag()]).code, 0);
     let cluster = answers[0]["cluster_id"].as_str().unwrap();
     let refused = agents[0].post("/v1/bootstrap/override", &json!({"founders": [id(0)]}).to_string());
     let expected = format!(
@@ -386,21 +391,22 @@ fn an_operator_overrides_and_resets() {
     let refused = agents[0].post("/v1/bootstrap/reset", "{}");
     let expected = format!("cluster {cluster} is established: forgetting it needs \"i_will_lose_data\":true");
     assert_eq!(refused.problem(), (409, expected));
-    let Ended { code, error, .. } = run(["bootstrap", "reset", &agents[0].at(), "--yes"]);
+    let CliOutput { code, stderr: error, .. } = run(["bootstrap", "reset", &agents[0].http_flag(), "--yes"]);
     assert!(code == 1 && error.contains("is established"), "{error}");
 
     let old = agents[0].get("/v1/self").json()["id"].clone();
-    let Ended { code, out, error } =
-        run(["bootstrap", "reset", &agents[0].at(), "--i-will-lose-data", "--yes"]);
+    let CliOutput { code, stdout: out, stderr: error } =
+        run(["bootstrap", "reset", &agents[0].http_flag(), "--i-will-lose-data", "--yes"]);
     assert!(code == 0 && out.starts_with("the agent starts over as node "), "{out}{error}");
     // The reset agent listens on the same address, where the old instance may still be finishing responses.
     let began = now();
     let is_new = || {
-        let Ended { code, out: myself, .. } = run(["self", &agents[0].at(), "--format", "json"]);
+        let CliOutput { code, stdout: myself, .. } =
+            run(["self", &agents[0].http_flag(), "--format", "json"]);
         code == 0 && serde_json::from_str::<Value>(&myself).unwrap()["id"] != old
     };
     while !is_new() {
-        assert!(began.elapsed() < PATIENCE, "the agent has not started over");
+        assert!(began.elapsed() < TIMEOUT, "the agent has not started over");
     }
     assert_eq!(wait_for_decision(&agents[0], "join")["cluster_id"], cluster);
 }
@@ -408,21 +414,22 @@ fn an_operator_overrides_and_resets() {
 /// Two of three servers are permanently lost. The cluster is manually repaired to one voter, with a lower configuration
 /// index than the lost servers reported.
 #[test]
-fn an_operator_says_who_votes_after_a_repair_and_the_dead_do_not_outvote_the_living() {
-    let places = places(3);
-    let (agents, answer) = established(&places);
+fn operator_voter_list_supersedes_reports_of_lost_servers() {
+    let places = agent_slots(3);
+    let (agents, answer) = establish_cluster(&places);
     let cluster = answer["cluster_id"].as_str().unwrap();
     let voters = |ordinals: &[u32], index: u32| {
         let voters: Vec<Value> = ordinals.iter().map(|ordinal| json!({"ordinal": ordinal})).collect();
         json!({"cluster_id": cluster, "config_index": index, "voters": voters}).to_string()
     };
     assert_eq!(agents[1].put("/v1/bootstrap/established", &voters(&[1, 2, 3], 90)).status(), 200);
-    let counts = |agent: &Agent, count: usize| {
+    let counts = |agent: &AgentProcess, count: usize| {
         let met = |answer: &Value| answer["voters"].as_array().is_some_and(|voters| voters.len() == count);
-        wait_until(agent, LOOK, met);
+        wait_until(agent, PEEK_DECISION_PATH, met);
     };
     let me = agents[0].get("/v1/self").json()["id"].as_str().unwrap().to_owned();
-    let Ended { code, out, error } = run(["bootstrap", "adopt", "--voter", &me, "--yes", &agents[0].at()]);
+    let CliOutput { code, stdout: out, stderr: error } =
+        run(["bootstrap", "adopt", "--voter", &me, "--yes", &agents[0].http_flag()]);
     assert!(code == 0 && out.contains(&format!("cluster {cluster} is adopted")), "{out}{error}");
     assert!(error.contains("replacing all earlier reports of its voters"), "{error}");
     agents.iter().for_each(|agent| counts(agent, 1));
@@ -435,31 +442,31 @@ fn an_operator_says_who_votes_after_a_repair_and_the_dead_do_not_outvote_the_liv
 /// A founder whose server has been started refuses the override, and the command reports that. The others wait until
 /// the override is cancelled.
 #[test]
-fn an_override_that_a_founder_refuses_changes_nothing_and_is_taken_back() {
-    let places = places(3);
-    let (agents, before) = founded_with_a_key(&places);
+fn refused_override_has_no_effect_and_can_be_cancelled() {
+    let places = agent_slots(3);
+    let (agents, before) = bootstrap_with_key(&places);
     let begun = json!({"server_id": "s", "has_state": false, "once": true, "begun": true}).to_string();
     assert_eq!(agents[1].put("/v1/server", &begun).json()["decision"], "bootstrap");
     let ids: Vec<&str> = (0..3).map(|at| before["founders"][at]["id"].as_str().unwrap()).collect();
-    let Ended { code, out, error } =
-        run(["bootstrap", "override", &agents[0].at(), "--founders", &ids.join(","), "--yes"]);
+    let CliOutput { code, stdout: out, stderr: error } =
+        run(["bootstrap", "override", &agents[0].http_flag(), "--founders", &ids.join(","), "--yes"]);
     assert_eq!((code, out.as_str()), (1, ""), "{error}");
     assert!(
         error.contains("node-2 has a server that has been started, holds data, or was told to start"),
         "{error}"
     );
     let waits = |answer: &Value| answer["reasons"][0]["code"] == "override_pending";
-    wait_until(&agents[2], LOOK, waits);
-    let answer = wait_until(&agents[0], LOOK, waits);
+    wait_until(&agents[2], PEEK_DECISION_PATH, waits);
+    let answer = wait_until(&agents[0], PEEK_DECISION_PATH, waits);
     let offer = &answer["overrides"][0];
     assert_eq!((&offer["complete"], &offer["ends"]), (&json!(false), &json!([before["cluster_id"]])));
     assert_eq!(offer["missing"][0]["name"], "node-2");
     assert_eq!(wait_for_decision(&agents[1], "bootstrap")["cluster_id"], before["cluster_id"], "it goes on");
     let back = offer["cluster_id"].as_str().unwrap();
     for agent in [&agents[0], &agents[2]] {
-        assert_eq!(run(["bootstrap", "reset", &agent.at(), "--cluster", back, "--yes"]).code, 0);
+        assert_eq!(run(["bootstrap", "reset", &agent.http_flag(), "--cluster", back, "--yes"]).code, 0);
         assert_eq!(
-            wait_until(agent, LOOK, |answer| answer["decision"] == "bootstrap")["cluster_id"],
+            wait_until(agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "bootstrap")["cluster_id"],
             before["cluster_id"]
         );
     }
@@ -468,19 +475,19 @@ fn an_override_that_a_founder_refuses_changes_nothing_and_is_taken_back() {
 /// In a split brain, a server that was told to bootstrap continues and sees the conflict. A server in neither cluster
 /// waits until an operator chooses one.
 #[test]
-fn two_foundings_that_meet_stop_nobody_but_those_who_are_of_neither() {
-    let places = places(7);
-    let (mut agents, ours) = founded(&places[..3]);
-    let (others, theirs) = founded(&places[3..6]);
+fn split_brain_blocks_only_servers_in_neither_cluster() {
+    let places = agent_slots(7);
+    let (mut agents, ours) = bootstrap_cluster(&places[..3]);
+    let (others, theirs) = bootstrap_cluster(&places[3..6]);
     agents.extend(others);
     let fresh =
         places[6].start(&["--join-only", "--join", &format!("{},{}", places[0].gossip, places[3].gossip)]);
-    assert_eq!(run(["join", &agents[0].at(), &places[3].gossip]).code, 0);
+    assert_eq!(run(["join", &agents[0].http_flag(), &places[3].gossip]).code, 0);
     for (at, agent) in agents.iter().enumerate() {
         let shown = |answer: &Value| {
             answer["reasons"].as_array().unwrap().iter().any(|reason| reason["code"] == "two_clusters")
         };
-        let answer = wait_until(agent, LOOK, shown);
+        let answer = wait_until(agent, PEEK_DECISION_PATH, shown);
         let own = if at < 3 { &ours } else { &theirs };
         assert_eq!((&answer["decision"], &answer["cluster_id"]), (&json!("bootstrap"), &own["cluster_id"]));
     }
@@ -489,14 +496,14 @@ fn two_foundings_that_meet_stop_nobody_but_those_who_are_of_neither() {
     clusters.sort_by_key(Value::to_string);
     let mut both = vec![ours["cluster_id"].clone(), theirs["cluster_id"].clone()];
     both.sort_by_key(Value::to_string);
-    assert_eq!((clusters, code(&answer)), (both, "two_clusters"));
+    assert_eq!((clusters, first_reason_code(&answer)), (both, "two_clusters"));
     assert_eq!((answer.get("founders"), answer.get("voters")), (None, None));
     assert!(answer["reasons"][0]["message"].as_str().unwrap().contains("node-1, node-2, node-3"), "{answer}");
-    let Ended { code: exit, error, .. } = run(["wait", "--for", "bootstrap", &fresh.at()]);
+    let CliOutput { code: exit, stderr: error, .. } = run(["wait", "--for", "bootstrap", &fresh.http_flag()]);
     assert!(exit == 1 && error.starts_with("conflict: cluster "), "{error}");
     let kept = ours["cluster_id"].as_str().unwrap();
-    let Ended { code: exit, out, error } =
-        run(["bootstrap", "resolve", "--keep", kept, "--yes", &fresh.at()]);
+    let CliOutput { code: exit, stdout: out, stderr: error } =
+        run(["bootstrap", "resolve", "--keep", kept, "--yes", &fresh.http_flag()]);
     assert!(
         exit == 0 && out.contains("without --encrypt-key-file run the same command on every other node"),
         "{out}{error}"
@@ -505,8 +512,8 @@ fn two_foundings_that_meet_stop_nobody_but_those_who_are_of_neither() {
 }
 
 #[test]
-fn a_different_expectation_is_named_with_its_owner() {
-    let places = places(2);
+fn bootstrap_expect_mismatch_names_the_node() {
+    let places = agent_slots(2);
     let first = places[0].start_server(&seeds(&places));
     let _second = places[1].start(&["--bootstrap-expect", "2", "--join", &places[0].gossip]);
     let mismatch = |answer: &Value| {
@@ -521,12 +528,12 @@ fn a_different_expectation_is_named_with_its_owner() {
 }
 
 #[test]
-fn join_only_and_cluster_id_found_nothing() {
-    let places = places(6);
+fn join_only_and_cluster_id_never_bootstrap() {
+    let places = agent_slots(6);
     let patient = places[3].start(&["--join-only", "--bootstrap-expect", "1"]);
-    assert_eq!(code(&wait_for_decision(&patient, "wait")), "join_only");
-    let (agents, answer) = established(&places[..3]);
-    assert_eq!(run(["join", &patient.at(), &places[0].gossip]).code, 0);
+    assert_eq!(first_reason_code(&wait_for_decision(&patient, "wait")), "join_only");
+    let (agents, answer) = establish_cluster(&places[..3]);
+    assert_eq!(run(["join", &patient.http_flag(), &places[0].gossip]).code, 0);
     wait_for_decision(&patient, "join");
     let cluster = answer["cluster_id"].as_str().unwrap();
     let right = places[4].start(&["--cluster-id", cluster, "--join", &places[0].gossip]);
@@ -540,8 +547,8 @@ fn join_only_and_cluster_id_found_nothing() {
 }
 
 #[test]
-fn every_refusal_names_field_value_and_remedy() {
-    let agent = Agent::start(&[]);
+fn rejections_name_field_value_and_fix() {
+    let agent = AgentProcess::start(&[]);
     let id = "00000000-0000-0000-0000-000000000001";
     let put = |path: &str, body: Value| agent.put(path, &body.to_string()).problem();
     let established = |body: Value| put("/v1/bootstrap/established", body);
@@ -572,17 +579,17 @@ fn every_refusal_names_field_value_and_remedy() {
 }
 
 /// Starts an agent and waits until it has bootstrapped a single-node cluster.
-pub(crate) fn start_alone(flags: &[&str]) -> Agent {
-    let agent = Agent::start(&[&["--bootstrap-expect", "1"], flags].concat());
-    wait_until(&agent, LOOK, |answer| answer["decision"] == "bootstrap");
+pub(crate) fn start_alone(flags: &[&str]) -> AgentProcess {
+    let agent = AgentProcess::start(&[&["--bootstrap-expect", "1"], flags].concat());
+    wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "bootstrap");
     agent
 }
 
 /// Verification needs only the file, not an agent. A modified certificate fails it.
 #[test]
-fn a_certificate_is_verified_without_an_agent_and_proves_nothing_once_it_is_changed() {
-    let places = places(3);
-    let (agents, answer) = founded_unasked(&places);
+fn certificate_verifies_offline_and_detects_tampering() {
+    let places = agent_slots(3);
+    let (agents, answer) = bootstrap_without_polling(&places);
     let file = |name: &str, text: &str| {
         let path = places[0].dir.0.join(name);
         fs::write(&path, text).unwrap();
@@ -594,10 +601,10 @@ fn a_certificate_is_verified_without_an_agent_and_proves_nothing_once_it_is_chan
         .iter()
         .map(|founder| founder["id"].as_str().unwrap())
         .collect();
-    let whole = run(["bootstrap", &agents[1].at(), "--format", "json"]).out;
+    let whole = run(["bootstrap", &agents[1].http_flag(), "--format", "json"]).stdout;
     drop(agents);
     let whole_file = file("answer.json", &whole);
-    let Ended { code, out, error } = run(["bootstrap", "verify", &whole_file]);
+    let CliOutput { code, stdout: out, stderr: error } = run(["bootstrap", "verify", &whole_file]);
     assert_eq!((code, error.as_str()), (0, ""));
     assert!(
         out.contains(answer["cluster_id"].as_str().unwrap()) && out.matches(": signed").count() == 3,
@@ -607,7 +614,8 @@ fn a_certificate_is_verified_without_an_agent_and_proves_nothing_once_it_is_chan
     let mine = file("mine", &format!("# ours\n{}\n", ids.join("\n")));
     assert_eq!(run(["bootstrap", "verify", &whole_file, "--ids", &mine]).code, 0);
     let two = file("two", &ids[..2].join("\n"));
-    let Ended { code, out, error } = run(["bootstrap", "verify", &whole_file, "--ids", &two]);
+    let CliOutput { code, stdout: out, stderr: error } =
+        run(["bootstrap", "verify", &whole_file, "--ids", &two]);
     assert!(
         code == 1 && out.contains("NOT AMONG YOURS") && error.starts_with("1 of these nodes"),
         "{out}{error}"
@@ -622,27 +630,29 @@ fn a_certificate_is_verified_without_an_agent_and_proves_nothing_once_it_is_chan
     for (changed, why) in
         [(moved, "not all for the same ballot"), (fewer, "too few servers have accepted it: 2 of 3")]
     {
-        let Ended { code, error, .. } =
+        let CliOutput { code, stderr: error, .. } =
             run(["bootstrap", "verify", &file("changed.json", &changed.to_string())]);
         assert!(code == 1 && error.contains("NOT PROVEN") && error.contains(why), "{error}");
     }
     for (text, why) in [("{}", "the file has no `certificate`"), ("torn", "invalid JSON")] {
-        let Ended { code, error, .. } = run(["bootstrap", "verify", &file("bad", text)]);
+        let CliOutput { code, stderr: error, .. } = run(["bootstrap", "verify", &file("bad", text)]);
         assert!(code == 1 && error.contains(why) && error.contains("bootstrap --format json"), "{error}");
     }
 }
 
 /// A directive's author is the user who ran the command, or the `From` header of the HTTP request.
 #[test]
-fn an_operators_word_has_a_name_and_a_time_on_it() {
-    let agent = Agent::start(&["--bootstrap-expect", "1"]);
-    let cluster = wait_until(&agent, LOOK, |answer| answer["decision"] == "bootstrap")["cluster_id"].clone();
-    let (id, at) = (cluster.as_str().unwrap(), agent.at());
-    let mut command = program();
+fn directive_records_author_and_time() {
+    let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);
+    let cluster =
+        wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "bootstrap")["cluster_id"]
+            .clone();
+    let (id, at) = (cluster.as_str().unwrap(), agent.http_flag());
+    let mut command = agent_command();
     command.args(["bootstrap", "resolve", "--keep", id, "--yes", &at]);
     let typed = command.env_remove("SUDO_USER").env("USER", "ada").output().unwrap();
     assert!(typed.status.success(), "{typed:?}");
-    let word = agent.get(LOOK).json()["resolved"][0].clone();
+    let word = agent.get(PEEK_DECISION_PATH).json()["resolved"][0].clone();
     let here = agent.get("/v1/self").json()["id"].clone();
     assert_eq!((&word["keep"], &word["by"], &word["said_at"]), (&cluster, &json!("ada"), &here));
     assert!(word["at"].as_str().unwrap().starts_with("20"), "{word}");
@@ -655,5 +665,5 @@ fn an_operators_word_has_a_name_and_a_time_on_it() {
     let (status, detail) = agent.send(&head(&"x".repeat(65)), &body).problem();
     assert!(status == 400 && detail.starts_with("header `From`: "), "{status} {detail}");
     assert_eq!(agent.send(&head("grace@example.com"), &body).status(), 200);
-    assert!(agent.get(LOOK).json()["resolved"].to_string().contains("grace@example.com"));
+    assert!(agent.get(PEEK_DECISION_PATH).json()["resolved"].to_string().contains("grace@example.com"));
 }

@@ -16,8 +16,8 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use crate::{
     environment, share,
     sim::{
-        Node, World,
-        servers::{Disk, Plan},
+        HostIndex, Simulation,
+        servers::{SimBootstrapSettings, SimDiskFaults},
     },
 };
 
@@ -26,30 +26,30 @@ const SEEDS: u64 = 300;
 
 /// Returns the seeds to run.
 fn seeds() -> Range<u64> {
-    environment::range("FOUNDING_SEEDS", 0..share::of(SEEDS))
+    environment::range("FOUNDING_SEEDS", 0..share::scaled(SEEDS))
 }
 
 /// One simulation run: servers start, suffer faults, and finally run without faults.
-struct Campaign {
-    world: World,
+struct BootstrapFaultRun {
+    world: Simulation,
     rng: StdRng,
     expect: u16,
-    nodes: Vec<Node>,
+    nodes: Vec<HostIndex>,
     /// Number of node ids that can still be added without exceeding 2N − 1 servers.
     spare: usize,
     log: String,
 }
 
-impl Campaign {
-    fn new(seed: u64, disk: Disk) -> Self {
+impl BootstrapFaultRun {
+    fn new(seed: u64, disk: SimDiskFaults) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut world = World::new(seed);
+        let mut world = Simulation::new(seed);
         let expect: u16 = rng.random_range(2..=5);
-        let most = usize::from(2 * expect - 1);
-        let count = rng.random_range(usize::from(expect).max(3)..=most.min(7));
+        let max = usize::from(2 * expect - 1);
+        let count = rng.random_range(usize::from(expect).max(3)..=max.min(7));
         // A seed that never answers counts as a server, as it does for the agents.
-        let dead = rng.random_range(0..=(most - count).min(2));
-        let addrs: Vec<_> = (0..count).chain(200..200 + dead).map(World::addr_of).collect();
+        let dead = rng.random_range(0..=(max - count).min(2));
+        let addrs: Vec<_> = (0..count).chain(200..200 + dead).map(Simulation::addr_of).collect();
         let listed_everywhere = rng.random_bool(0.5);
         let mut nodes = Vec::new();
         for number in 0..count {
@@ -59,7 +59,7 @@ impl Campaign {
                 let earlier = number.checked_sub(1).map(|last| addrs[rng.random_range(0..=last)]);
                 seeds.retain(|addr| Some(*addr) == earlier || rng.random_bool(0.2));
             }
-            nodes.push(world.add_server(Plan::expect(expect), seeds));
+            nodes.push(world.add_server(SimBootstrapSettings::expect(expect), seeds));
         }
         for node in &nodes {
             world.set_skew(*node, rng.random_range(-3_600_000..3_600_000));
@@ -68,34 +68,34 @@ impl Campaign {
             }
         }
         if count > usize::from(expect) && rng.random_bool(0.3) {
-            world.change_plan(nodes[0], |plan| *plan = Plan::expect(expect + 1));
+            world.change_settings(nodes[0], |plan| *plan = SimBootstrapSettings::expect(expect + 1));
         }
         world.network.loss = rng.random_range(0.0..0.3);
         world.disk = disk;
         let log =
             format!("expect {expect}, {count} servers, {dead} dead seeds, {:.2} lost\n", world.network.loss);
         // A wiped server that keeps its id does not count as another node.
-        let spare = if world.disk.keeps_id { usize::MAX } else { most - count - dead };
+        let spare = if world.disk.keeps_id { usize::MAX } else { max - count - dead };
         Self { world, rng, expect, nodes, spare, log }
     }
 
     fn note(&mut self, what: &str) {
-        let words: Vec<_> = self.nodes.iter().map(|node| self.world.word(*node)).collect();
+        let words: Vec<_> = self.nodes.iter().map(|node| self.world.decision_name(*node)).collect();
         writeln!(self.log, "{:?} {what}: {}", self.world.elapsed(), words.join(" ")).unwrap();
     }
 
-    fn pick(&mut self) -> Node {
+    fn pick(&mut self) -> HostIndex {
         self.nodes[self.rng.random_range(0..self.nodes.len())]
     }
 
-    fn start(&mut self, node: Node) {
-        if !self.world.runs(node) {
+    fn start(&mut self, node: HostIndex) {
+        if !self.world.is_running(node) {
             self.world.start(node);
         }
     }
 
     /// Applies one random fault or recovery action.
-    fn act(&mut self) {
+    fn apply_random_action(&mut self) {
         let node = self.pick();
         let other = self.pick();
         let what = match self.rng.random_range(0..14) {
@@ -110,7 +110,7 @@ impl Campaign {
                 self.start(node);
                 "replace"
             }
-            3 if self.world.runs(node) && !self.world.is_paused(node) => {
+            3 if self.world.is_running(node) && !self.world.is_paused(node) => {
                 self.world.pause(node);
                 "pause"
             }
@@ -130,7 +130,7 @@ impl Campaign {
                 "one way"
             }
             7 | 8 => {
-                self.world.mend();
+                self.world.heal();
                 "mend"
             }
             9 if self.rng.random_bool(0.2) => {
@@ -155,7 +155,7 @@ impl Campaign {
 
     fn run(&mut self, time: Duration) -> Result<(), String> {
         self.world.run_for(time);
-        match self.world.judge.violations.first() {
+        match self.world.invariants.violations.first() {
             Some(violation) => {
                 let violation = violation.clone();
                 self.note("then");
@@ -165,7 +165,7 @@ impl Campaign {
         }
     }
 
-    fn run_chaos(&mut self) -> Result<(), String> {
+    fn run_with_faults(&mut self) -> Result<(), String> {
         let mut order = self.nodes.clone();
         while !order.is_empty() {
             let node = order.swap_remove(self.rng.random_range(0..order.len()));
@@ -174,7 +174,7 @@ impl Campaign {
             self.run(Duration::from_millis(pause))?;
         }
         for _ in 0..self.rng.random_range(5..25) {
-            self.act();
+            self.apply_random_action();
             let pause = self.rng.random_range(20..2_500);
             self.run(Duration::from_millis(pause))?;
         }
@@ -182,8 +182,8 @@ impl Campaign {
     }
 
     /// Ends all faults. At least N servers run and are connected; the others may be gone for ever.
-    fn run_peace(&mut self) -> Result<(), String> {
-        self.world.mend();
+    fn run_without_faults(&mut self) -> Result<(), String> {
+        self.world.heal();
         self.world.network.loss = 0.05;
         self.world.disk.crashes = 0;
         let mut gone = self.nodes.len() - usize::from(self.expect);
@@ -195,8 +195,8 @@ impl Campaign {
             }
             if odd {
                 let expect = self.expect;
-                self.world.change_plan(node, |plan| *plan = Plan::expect(expect));
-            } else if !self.world.runs(node) && gone > 0 && self.rng.random_bool(0.5) {
+                self.world.change_settings(node, |plan| *plan = SimBootstrapSettings::expect(expect));
+            } else if !self.world.is_running(node) && gone > 0 && self.rng.random_bool(0.5) {
                 gone -= 1;
                 continue;
             }
@@ -206,20 +206,20 @@ impl Campaign {
             self.start(node);
         }
         // A server that knew the others only through one that is gone needs the provider to find them.
-        let addrs: Vec<_> = self.nodes.iter().map(|node| World::addr_of(*node)).collect();
+        let addrs: Vec<_> = self.nodes.iter().map(|node| Simulation::addr_of(*node)).collect();
         self.nodes.iter().for_each(|node| self.world.set_seeds(*node, addrs.clone()));
         self.note("peace");
         self.run(Duration::from_secs(30))?;
-        let waiting = |node: &Node| {
+        let waiting = |node: &HostIndex| {
             // A server may keep waiting for an operator if it lost its data or its cluster has no majority.
-            self.world.word(*node) == "wait"
-                && self.world.codes(*node) != ["server_state_lost"]
+            self.world.decision_name(*node) == "wait"
+                && self.world.reason_codes(*node) != ["server_state_lost"]
                 && !self.world.lacks_majority(*node)
         };
         if self.nodes.iter().any(waiting) {
             let problem = format!("undecided after 30 s of peace:\n{}", self.world.describe());
             let late = self.world.run_until(Duration::from_secs(300), |world| {
-                self.nodes.iter().all(|node| world.word(*node) != "wait")
+                self.nodes.iter().all(|node| world.decision_name(*node) != "wait")
             });
             return Err(format!("{problem}\n{late:?} later all are decided"));
         }
@@ -228,31 +228,35 @@ impl Campaign {
 }
 
 /// Runs one seed. On failure, returns the run's history followed by the violation.
-fn campaign(seed: u64, disk: Disk) -> Result<(), String> {
-    let mut campaign = Campaign::new(seed, disk);
-    let ran = campaign.run_chaos().and_then(|()| campaign.run_peace());
+fn run_seed(seed: u64, disk: SimDiskFaults) -> Result<(), String> {
+    let mut campaign = BootstrapFaultRun::new(seed, disk);
+    let ran = campaign.run_with_faults().and_then(|()| campaign.run_without_faults());
     ran.map_err(|problem| format!("seed {seed}: {}{problem}", campaign.log))
 }
 
 #[test]
-fn campaigns_found_once_forget_nothing_and_end_decided() {
-    let failed: Vec<_> = seeds().filter_map(|seed| campaign(seed, Disk::failing()).err()).collect();
+fn random_faults_bootstrap_once_lose_nothing_and_reach_decision() {
+    let failed: Vec<_> = seeds().filter_map(|seed| run_seed(seed, SimDiskFaults::failing()).err()).collect();
     assert!(failed.is_empty(), "{} seeds fail; the first:\n{}", failed.len(), failed[0]);
 }
 
 /// Returns how many of the first `seeds` seeds fail with the given disk model.
-fn count_failing(seeds: u64, disk: impl Fn() -> Disk) -> usize {
-    (0..seeds).filter(|seed| campaign(*seed, disk()).is_err()).count()
+fn count_failing(seeds: u64, disk: impl Fn() -> SimDiskFaults) -> usize {
+    (0..seeds).filter(|seed| run_seed(*seed, disk()).is_err()).count()
 }
 
 #[test]
-fn the_campaigns_catch_a_wiped_disk_that_keeps_its_id() {
-    let caught = count_failing(100, || Disk { keeps_id: true, ..Disk::failing() });
+fn simulation_catches_wiped_disk_that_keeps_id() {
+    let caught = count_failing(100, || SimDiskFaults { keeps_id: true, ..SimDiskFaults::failing() });
     assert!(caught >= 15, "{caught} of 100");
 }
 
 #[test]
-fn the_campaigns_catch_sending_before_saving() {
-    let caught = count_failing(300, || Disk { lies: true, crashes: 200, ..Disk::default() });
+fn simulation_catches_send_before_persist() {
+    let caught = count_failing(300, || SimDiskFaults {
+        sends_before_persist: true,
+        crashes: 200,
+        ..SimDiskFaults::default()
+    });
     assert!(caught >= 4, "{caught} of 300");
 }

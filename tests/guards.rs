@@ -1,35 +1,35 @@
 //! The guards of the core against the weaknesses of the SWIM engine, each with the run that fails without the guard.
 //!
-//! 1. A refuted suspicion still ends in a verdict: `guards::a_refuted_suspicion_makes_nobody_renew`
-//! 2. Alone, the engine falls idle for ever: `guards::all_who_are_alone_find_each_other_again`
-//!    - healing::two_that_lost_each_other_find_each_other_again
-//!    - convergence::a_node_that_starts_before_its_seed_joins_when_the_seed_comes
-//! 3. A healed partition makes all renew themselves: `healing::a_partition_heals_within_three_seconds_and_disturbs_nobody`
-//! 4. A restart with an older epoch, and two nodes with one id: `guards::a_restart_with_an_older_clock_joins_at_once`
-//!    - guards::a_node_whose_disk_went_back_jumps_past_its_later_life
-//!    - guards::a_copied_state_directory_is_reported_and_the_copy_stops
-//! 5. A late packet brings back a member that has left: `guards::a_member_that_has_left_stays_away_whatever_it_hears`
-//!    - convergence::a_goodbye_is_known_at_once_and_is_no_failure
-//! 6. A paused process judges the others: `guards::a_pause_makes_nobody_healthy_fail`
-//!    - detection::a_pause_accuses_nobody_else_and_a_short_one_is_no_failure
-//!    - scenarios::parting::a_paused_agent_marks_its_quorum_stale_and_recovers
-//!    - guards::a_suspicion_that_ran_out_during_a_pause_may_still_be_refuted
-//!    - campaigns::lifeguard::members_that_stand_still_make_few_healthy_ones_fail
-//! 7. Lost packets are taken for failures: `detection::lost_packets_are_no_failures`
-//!    - detection::lost_packets_make_no_member_fail_or_renew_itself_in_clusters_of_any_size
-//!    - detection::streams_show_that_members_are_alive_if_datagrams_are_blocked
-//! 8. A rumour misses a member, or never ends: `guards::a_rumour_reaches_everyone`
-//!    - guards::a_cluster_at_rest_sends_no_rumours
-//!    - scale::a_hundred_join_and_lose_one
-//!    - scale::a_thousand_members_in_forty_clusters_join_and_lose_one_each
-//! 9. Metadata is too large, old or missed: `convergence::metadata_too_large_for_a_rumour_reaches_everyone`
-//!    - guards::the_newest_rumour_wins_however_late_and_however_often_old_ones_come
-//!    - guards::a_cluster_at_rest_sends_no_rumours
-//! 10. Input is hostile: `hostile::a_hundred_thousand_datagrams_change_nothing`
-//!    - hostile::streams_of_strangers_are_closed_and_cost_nothing
-//!    - convergence::clusters_with_each_others_addresses_never_merge
-//!    - guards::a_node_that_is_its_own_seed_is_no_member_to_itself
-//!    - guards::the_timers_of_a_discarded_engine_are_never_delivered
+//! 1. A refuted suspicion still ends in a verdict: `guards::refuted_suspicion_causes_no_renewal`
+//! 2. Alone, the engine falls idle for ever: `guards::isolated_nodes_rejoin`
+//!    - healing::two_partitioned_nodes_reconnect
+//!    - convergence::node_started_before_its_seed_joins_later
+//! 3. A healed partition makes all renew themselves: `healing::partition_heals_within_three_seconds_without_disruption`
+//! 4. A restart with an older epoch, and two nodes with one id: `guards::restart_with_older_clock_joins_immediately`
+//!    - guards::node_with_rolled_back_disk_skips_past_later_epoch
+//!    - guards::copied_state_directory_is_reported_and_copy_stops
+//! 5. A late packet brings back a member that has left: `guards::late_packets_do_not_bring_back_member_that_left`
+//!    - convergence::leave_spreads_immediately_and_is_not_a_failure
+//! 6. A paused process judges the others: `guards::paused_node_does_not_declare_peers_failed`
+//!    - detection::pause_fails_no_peer_and_short_pause_is_tolerated
+//!    - scenarios::parting::paused_agent_marks_quorum_stale_and_recovers
+//!    - guards::suspicion_expired_during_pause_can_be_refuted
+//!    - campaigns::lifeguard::stalled_members_cause_few_false_failures
+//! 7. Lost packets are taken for failures: `detection::packet_loss_causes_no_failures`
+//!    - detection::packet_loss_causes_no_failure_or_renewal_at_any_size
+//!    - detection::tcp_probes_keep_members_alive_if_udp_is_blocked
+//! 8. A rumour misses a member, or never ends: `guards::rumour_reaches_all_members`
+//!    - guards::idle_cluster_sends_no_rumours
+//!    - scale::join_and_crash_100_members
+//!    - scale::join_and_crash_25_members_in_40_clusters
+//! 9. Metadata is too large, old or missed: `convergence::oversized_metadata_reaches_all_members`
+//!    - guards::newest_rumour_wins_over_delayed_duplicates
+//!    - guards::idle_cluster_sends_no_rumours
+//! 10. Input is hostile: `hostile::hundred_thousand_malicious_datagrams_have_no_effect`
+//!    - hostile::untrusted_connections_are_closed_cheaply
+//!    - convergence::clusters_with_shared_seeds_never_merge
+//!    - guards::node_does_not_join_itself_via_own_seed
+//!    - guards::timers_of_discarded_foca_instance_are_dropped
 
 use std::time::Duration;
 
@@ -42,13 +42,13 @@ use chronik_agent::{
 use crate::{
     convergence::cluster,
     share,
-    sim::{Node, World, history::Change, network::Repeat},
+    sim::{HostIndex, Simulation, history::ObservedStatusChange, network::DatagramDuplication},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Runs a five-member cluster with 15 % packet loss for five minutes.
-fn much_lost(seed: u64) -> (World, Vec<Node>) {
+fn run_lossy_cluster(seed: u64) -> (Simulation, Vec<HostIndex>) {
     let (mut world, nodes) = cluster(seed, 5);
     world.network.loss = 0.15;
     world.run_for(300 * SECOND);
@@ -59,10 +59,10 @@ fn much_lost(seed: u64) -> (World, Vec<Node>) {
 /// Without the guard, a refuted suspicion still makes the healthy node renew its identity: dozens of times an hour at
 /// 20 % loss, and three-node clusters never settle.
 #[test]
-fn a_refuted_suspicion_makes_nobody_renew() {
+fn refuted_suspicion_causes_no_renewal() {
     let (mut suspicions, mut renewals) = (0, 0);
-    for seed in 0..share::of(10) {
-        let (mut world, nodes) = much_lost(seed);
+    for seed in 0..share::scaled(10) {
+        let (mut world, nodes) = run_lossy_cluster(seed);
         suspicions += world.history.changes.iter().filter(|change| change.status == Suspect).count();
         let failures = world.history.changes.iter().filter(|change| change.status == Failed).count();
         let renewed: u64 = nodes.iter().map(|node| world.gossip(*node).counters().renewals).sum();
@@ -79,39 +79,39 @@ fn a_refuted_suspicion_makes_nobody_renew() {
 
 /// Checks that isolated nodes rejoin. Without the core's join loop, the SWIM engine stays idle for ever once it has no
 /// peers.
-fn all_alone(seed: u64) {
+fn check_isolated_nodes_rejoin(seed: u64) {
     let (mut world, nodes) = cluster(seed, 5);
     for node in &nodes {
         let others: Vec<_> = nodes.iter().copied().filter(|other| other != node).collect();
         world.cut(&[*node], &others);
     }
     world.run_for(120 * SECOND);
-    world.mend();
+    world.heal();
     assert!(world.run_until(15 * SECOND, |world| world.all_agree(&nodes)).is_some());
 }
 
 #[test]
-fn all_who_are_alone_find_each_other_again() {
-    all_alone(1);
+fn isolated_nodes_rejoin() {
+    check_isolated_nodes_rejoin(1);
 }
 
 /// Checks that every member learns of a crash. With the engine's default retransmit count (5 for twenty members), one
 /// crash in eight leaves some member with a stale entry until its own probe fails, many periods later.
-fn rumour(seed: u64) {
+fn check_crash_rumour_spreads(seed: u64) {
     let (mut world, nodes) = cluster(seed, 20);
     world.crash(19);
     let first = world.run_until(10 * SECOND, |world| {
         nodes[..19].iter().any(|node| world.status(*node, 19) == Some(Failed))
     });
     assert!(first.is_some(), "seed {seed}: no member noticed");
-    let all = world.run_until(SECOND, |world| world.all_say(&nodes[..19], 19, Failed));
+    let all = world.run_until(SECOND, |world| world.all_report_status(&nodes[..19], 19, Failed));
     assert!(all.is_some(), "seed {seed}: a member keeps a ghost");
 }
 
 #[test]
-fn a_rumour_reaches_everyone() {
-    for seed in 0..share::of(60) {
-        rumour(seed);
+fn rumour_reaches_all_members() {
+    for seed in 0..share::scaled(60) {
+        check_crash_rumour_spreads(seed);
     }
 }
 
@@ -128,7 +128,7 @@ fn older_clock(seed: u64) {
 }
 
 #[test]
-fn a_restart_with_an_older_clock_joins_at_once() {
+fn restart_with_older_clock_joins_immediately() {
     older_clock(2);
 }
 
@@ -153,7 +153,7 @@ fn older_disk(seed: u64) {
 }
 
 #[test]
-fn a_node_whose_disk_went_back_jumps_past_its_later_life() {
+fn node_with_rolled_back_disk_skips_past_later_epoch() {
     older_disk(3);
 }
 
@@ -161,7 +161,7 @@ fn a_node_whose_disk_went_back_jumps_past_its_later_life() {
 /// earlier one.
 fn copied_disk(seed: u64) {
     let (mut world, nodes) = cluster(seed, 3);
-    let copy = world.add_host("chronik", nodes.iter().map(|node| World::addr_of(*node)).collect());
+    let copy = world.add_host("chronik", nodes.iter().map(|node| Simulation::addr_of(*node)).collect());
     world.clone_disk(2, copy);
     world.run_for(SECOND);
     world.start(copy);
@@ -180,12 +180,12 @@ fn copied_disk(seed: u64) {
 }
 
 #[test]
-fn a_copied_state_directory_is_reported_and_the_copy_stops() {
+fn copied_state_directory_is_reported_and_copy_stops() {
     copied_disk(4);
 }
 
 /// Creates a five-member cluster in which one member has a tag of `length` bytes.
-fn long_metadata(seed: u64, length: usize) -> World {
+fn long_metadata(seed: u64, length: usize) -> Simulation {
     let (mut world, _) = cluster(seed, 5);
     world.drive_gossip(0, |gossip, now| {
         let mut metadata = gossip.own_metadata().clone();
@@ -198,7 +198,7 @@ fn long_metadata(seed: u64, length: usize) -> World {
 
 /// A rumour that the SWIM engine accepts but can never send would stay queued for ever and cause endless traffic.
 #[test]
-fn a_cluster_at_rest_sends_no_rumours() {
+fn idle_cluster_sends_no_rumours() {
     for length in [500, 900, 1_000, 1_050, 1_100, 1_150, 2_000] {
         let mut world = long_metadata(5, length);
         let before = world.traffic.datagrams;
@@ -210,7 +210,7 @@ fn a_cluster_at_rest_sends_no_rumours() {
 }
 
 /// Sets the tag `v` of the first node to `version`, and gossips it.
-fn set_version(world: &mut World, version: u32) {
+fn set_version(world: &mut Simulation, version: u32) {
     world.drive_gossip(0, |gossip, now| {
         let mut metadata = gossip.own_metadata().clone();
         metadata.tags.insert("v".parse().unwrap(), version.to_string());
@@ -219,7 +219,7 @@ fn set_version(world: &mut World, version: u32) {
 }
 
 /// Returns the first node's tag `v`, as last seen by `node`.
-fn version_at(world: &World, node: Node) -> u32 {
+fn version_at(world: &Simulation, node: HostIndex) -> u32 {
     let metadata = world.gossip(node).metadata(world.id(0));
     let tag = metadata.and_then(|metadata| metadata.tags.get(&"v".parse().unwrap()));
     tag.map_or(0, |tag| tag.parse().unwrap())
@@ -229,10 +229,10 @@ fn version_at(world: &World, node: Node) -> u32 {
 /// partitioned meanwhile, and brings back stale metadata of the first node when it returns.
 fn old_rumours(seed: u64) {
     let (mut world, nodes) = cluster(seed, 6);
-    world.network.repeat = Some(Repeat { share: 0.3, latest: 10 * SECOND });
+    world.network.duplication = Some(DatagramDuplication { fraction: 0.3, max_delay: 10 * SECOND });
     let from = world.history.changes.len();
     let mut read = vec![0; nodes.len()];
-    let mut look = |world: &mut World, time: Duration| {
+    let mut look = |world: &mut Simulation, time: Duration| {
         let end = world.elapsed() + time;
         while world.elapsed() < end {
             world.run_for(Duration::from_millis(10));
@@ -248,7 +248,7 @@ fn old_rumours(seed: u64) {
             world.cut(&nodes[5..], &nodes[..5]);
         }
         if version == 30 {
-            world.mend();
+            world.heal();
         }
         set_version(&mut world, version);
         look(&mut world, SECOND / 4);
@@ -258,13 +258,13 @@ fn old_rumours(seed: u64) {
         nodes.iter().all(|node| version_at(&world, *node) == 40),
         "seed {seed}: a member missed the last"
     );
-    let own_side = |change: &&Change| {
+    let own_side = |change: &&ObservedStatusChange| {
         change.status == Failed
             && (change.observer == 5) == (change.subject == 5)
             && change.observer != change.subject
     };
     assert_eq!(world.history.changes[from..].iter().find(own_side), None, "seed {seed}: by an old rumour");
-    world.network.repeat = None;
+    world.network.duplication = None;
     world.run_for(20 * SECOND);
     let before = world.traffic.datagrams;
     world.run_for(60 * SECOND);
@@ -274,7 +274,7 @@ fn old_rumours(seed: u64) {
 }
 
 #[test]
-fn the_newest_rumour_wins_however_late_and_however_often_old_ones_come() {
+fn newest_rumour_wins_over_delayed_duplicates() {
     for seed in 0..5 {
         old_rumours(seed);
     }
@@ -282,13 +282,13 @@ fn the_newest_rumour_wins_however_late_and_however_often_old_ones_come() {
 
 /// The node's seeds contain its own address, since providers list all nodes, and another address that leads to it.
 fn own_seed(seed: u64) {
-    let mut world = World::new(seed);
+    let mut world = Simulation::new(seed);
     let alias = ([192, 0, 2, 7], 7946).into();
-    let alone = world.add_host("chronik", vec![World::addr_of(0), alias]);
+    let alone = world.add_host("chronik", vec![Simulation::addr_of(0), alias]);
     world.add_alias(alone, alias);
     world.start(alone);
     world.run_for(10 * SECOND);
-    assert!(world.gossip(alone).is_own(World::addr_of(0)) && world.gossip(alone).is_own(alias));
+    assert!(world.gossip(alone).is_own(Simulation::addr_of(0)) && world.gossip(alone).is_own(alias));
     let exchanges = world.gossip(alone).counters().exchanges_out;
     world.run_for(600 * SECOND);
     assert_eq!(world.gossip(alone).counters().exchanges_out, exchanges, "it goes on dialling itself");
@@ -299,7 +299,7 @@ fn own_seed(seed: u64) {
         world.history.events
     );
     assert_eq!(world.traffic.datagrams, 0, "it probes itself");
-    let addrs: Vec<_> = (0..3).map(World::addr_of).collect();
+    let addrs: Vec<_> = (0..3).map(Simulation::addr_of).collect();
     let others = [world.add_host("chronik", addrs.clone()), world.add_host("chronik", addrs)];
     world.start_all(&others);
     assert!(world.run_until(5 * SECOND, |world| world.all_agree(&[0, 1, 2])).is_some());
@@ -309,24 +309,24 @@ fn own_seed(seed: u64) {
 }
 
 #[test]
-fn a_node_that_is_its_own_seed_is_no_member_to_itself() {
+fn node_does_not_join_itself_via_own_seed() {
     own_seed(1);
 }
 
 /// A node that rejoins after a partition restarts its SWIM engine. The old engine's timers must not reach the new one:
 /// they would double the probe rate and advance probes that it never started.
-fn discarded_engines(seed: u64) {
+fn check_discarded_timers(seed: u64) {
     let (mut world, nodes) = cluster(seed, 5);
     for _ in 0..3 {
         world.cut(&nodes[..2], &nodes[2..]);
         world.run_for(30 * SECOND);
-        world.mend();
+        world.heal();
         assert!(world.run_until(15 * SECOND, |world| world.all_agree(&nodes)).is_some(), "seed {seed}");
     }
     assert!(nodes.iter().any(|node| world.gossip(*node).counters().renewals >= 3), "nobody gave way");
     world.run_for(30 * SECOND);
     let refused =
-        |world: &World| nodes.iter().map(|node| world.gossip(*node).counters().refused).sum::<u64>();
+        |world: &Simulation| nodes.iter().map(|node| world.gossip(*node).counters().refused).sum::<u64>();
     let (sent, odd) = (world.traffic.datagrams, refused(&world));
     world.run_for(60 * SECOND);
     let sent = world.traffic.datagrams - sent;
@@ -335,19 +335,19 @@ fn discarded_engines(seed: u64) {
 }
 
 #[test]
-fn the_timers_of_a_discarded_engine_are_never_delivered() {
+fn timers_of_discarded_foca_instance_are_dropped() {
     for seed in 0..5 {
-        discarded_engines(seed);
+        check_discarded_timers(seed);
     }
 }
 
 /// Checks that a node that has left stays away. The SWIM engine would rejoin if it saw a late packet that declares it
 /// failed.
-fn late_news_of_death(seed: u64) {
+fn check_late_failure_rumour(seed: u64) {
     let (mut world, nodes) = cluster(seed, 5);
     world.pause(4);
     // The others have declared it failed, and those packets are still in its socket buffer when it leaves.
-    assert!(world.run_until(10 * SECOND, |world| world.all_say(&nodes[..4], 4, Failed)).is_some());
+    assert!(world.run_until(10 * SECOND, |world| world.all_report_status(&nodes[..4], 4, Failed)).is_some());
     let before = world.history.changes.len();
     world.drive_gossip(4, |gossip, now| gossip.leave(now));
     world.resume(4);
@@ -355,12 +355,12 @@ fn late_news_of_death(seed: u64) {
     let rejoined =
         world.history.changes[before..].iter().any(|change| change.subject == 4 && change.status == Alive);
     assert!(!rejoined, "{:?}", &world.history.changes[before..]);
-    assert!(world.all_say(&nodes[..4], 4, Left));
+    assert!(world.all_report_status(&nodes[..4], 4, Left));
 }
 
 #[test]
-fn a_member_that_has_left_stays_away_whatever_it_hears() {
-    late_news_of_death(6);
+fn late_packets_do_not_bring_back_member_that_left() {
+    check_late_failure_rumour(6);
 }
 
 /// Checks that a process that resumes after a pause does not declare members failed for being silent during the pause.
@@ -387,9 +387,9 @@ fn pause(seed: u64, seconds: u32) {
 }
 
 #[test]
-fn a_pause_makes_nobody_healthy_fail() {
+fn paused_node_does_not_declare_peers_failed() {
     for seconds in [1, 2, 5, 20, 60] {
-        for seed in 0..share::of(10) {
+        for seed in 0..share::scaled(10) {
             pause(seed, seconds);
         }
     }
@@ -400,7 +400,7 @@ fn a_pause_makes_nobody_healthy_fail() {
 fn pause_under_suspicion(seed: u64) {
     let (mut world, nodes) = cluster(seed, 5);
     world.network.loss = 0.4;
-    let suspects = |world: &World| nodes.iter().any(|node| world.status(4, *node) == Some(Suspect));
+    let suspects = |world: &Simulation| nodes.iter().any(|node| world.status(4, *node) == Some(Suspect));
     assert!(world.run_until(60 * SECOND, suspects).is_some(), "seed {seed}: no member under suspicion");
     world.network.loss = 0.0;
     world.pause(4);
@@ -408,7 +408,7 @@ fn pause_under_suspicion(seed: u64) {
         world.cut_one_way(other, 4);
     }
     world.run_for(2 * SECOND);
-    world.mend();
+    world.heal();
     let before = world.history.changes.len();
     world.resume(4);
     world.run_for(10 * SECOND);
@@ -418,8 +418,8 @@ fn pause_under_suspicion(seed: u64) {
 }
 
 #[test]
-fn a_suspicion_that_ran_out_during_a_pause_may_still_be_refuted() {
-    for seed in 0..share::of(30) {
+fn suspicion_expired_during_pause_can_be_refuted() {
+    for seed in 0..share::scaled(30) {
         pause_under_suspicion(seed);
     }
 }
@@ -428,7 +428,7 @@ fn a_suspicion_that_ran_out_during_a_pause_may_still_be_refuted() {
 /// the restart.
 fn quick_restart(seed: u64) {
     let (mut world, nodes) = cluster(seed, 3);
-    let epoch = |world: &World| world.gossip(0).membership().members[&world.id(2)].epoch;
+    let epoch = |world: &Simulation| world.gossip(0).membership().members[&world.id(2)].epoch;
     let before = epoch(&world);
     world.crash(2);
     world.run_for(Duration::from_millis(100));
@@ -439,7 +439,7 @@ fn quick_restart(seed: u64) {
 }
 
 #[test]
-fn a_quick_restart_shows_as_a_new_epoch() {
+fn quick_restart_appears_as_new_epoch() {
     quick_restart(7);
 }
 
@@ -458,12 +458,12 @@ fn reused_address(seed: u64) {
 }
 
 #[test]
-fn a_new_node_on_a_dead_nodes_address_is_another_member() {
+fn new_node_at_reused_address_is_separate_member() {
     reused_address(8);
 }
 
 #[test]
-fn the_further_tests_of_each_pitfall_exist() {
+fn additional_tests_listed_for_each_workaround_exist() {
     let list = include_str!("guards.rs").lines().map_while(|line| line.strip_prefix("//!"));
     let further: Vec<_> = list.filter_map(|line| line.trim_start().strip_prefix("- ")).collect();
     assert_eq!(further.len(), 20);

@@ -9,19 +9,19 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use crate::{
     convergence::cluster,
     share,
-    sim::{Node, World, history::Change},
+    sim::{HostIndex, Simulation, history::ObservedStatusChange},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns the number of identity renewals of each of `nodes`.
-fn renewals(world: &World, nodes: &[Node]) -> Vec<u64> {
+fn renewals(world: &Simulation, nodes: &[HostIndex]) -> Vec<u64> {
     nodes.iter().map(|node| world.gossip(*node).counters().renewals).collect()
 }
 
 /// Partitions `count` nodes into the first `left` and the rest for `time`, and returns how long they took to agree
 /// again.
-fn heals(seed: u64, count: usize, left: usize, time: Duration) -> Duration {
+fn measure_heal_time(seed: u64, count: usize, left: usize, time: Duration) -> Duration {
     let (mut world, nodes) = cluster(seed, count);
     world.run_for(10 * SECOND);
     let (one, other) = nodes.split_at(left);
@@ -29,15 +29,20 @@ fn heals(seed: u64, count: usize, left: usize, time: Duration) -> Duration {
     world.run_for(time);
     // A member that has lost all peers first assumes that it is the one cut off, and may still list them as alive.
     let (larger, smaller) = if left * 2 > count { (one, other) } else { (other, one) };
-    assert!(smaller.iter().all(|gone| world.all_say(larger, *gone, Failed)), "seed {seed}: not parted");
+    assert!(
+        smaller.iter().all(|gone| world.all_report_status(larger, *gone, Failed)),
+        "seed {seed}: not parted"
+    );
     let before = renewals(&world, larger);
-    world.mend();
+    world.heal();
     let healed = world.run_until(60 * SECOND, |world| world.all_agree(&nodes));
     let healed = healed.unwrap_or_else(|| panic!("seed {seed}: {left} of {count} did not heal in 60 s"));
     world.run_for(20 * SECOND);
     assert!(world.all_agree(&nodes), "seed {seed}: it does not last");
-    let side = |node: &Node| *node < left;
-    let own = |change: &&Change| change.status == Failed && side(&change.observer) == side(&change.subject);
+    let side = |node: &HostIndex| *node < left;
+    let own = |change: &&ObservedStatusChange| {
+        change.status == Failed && side(&change.observer) == side(&change.subject)
+    };
     assert_eq!(
         world.history.changes.iter().find(own),
         None,
@@ -50,13 +55,14 @@ fn heals(seed: u64, count: usize, left: usize, time: Duration) -> Duration {
 }
 
 #[test]
-fn a_partition_heals_within_three_seconds_and_disturbs_nobody() {
+fn partition_heals_within_three_seconds_without_disruption() {
     for (count, left, seeds) in
         [(3, 1, 20), (3, 2, 20), (5, 2, 10), (10, 1, 10), (10, 5, 20), (50, 1, 2), (50, 25, 2)]
     {
         for time in if count < 50 { &[30, 90][..] } else { &[30][..] } {
-            let mut took: Vec<_> =
-                (0..share::of(seeds)).map(|seed| heals(seed, count, left, *time * SECOND)).collect();
+            let mut took: Vec<_> = (0..share::scaled(seeds))
+                .map(|seed| measure_heal_time(seed, count, left, *time * SECOND))
+                .collect();
             took.sort_unstable();
             let (median, worst) = (took[took.len() / 2], took[took.len() - 1]);
             eprintln!("{left} of {count} parted for {time} s: healed after {median:.2?}, worst {worst:.2?}");
@@ -66,34 +72,34 @@ fn a_partition_heals_within_three_seconds_and_disturbs_nobody() {
 }
 
 #[test]
-fn two_that_lost_each_other_find_each_other_again() {
+fn two_partitioned_nodes_reconnect() {
     for seed in 0..20 {
-        let took = heals(seed, 2, 1, 90 * SECOND);
+        let took = measure_heal_time(seed, 2, 1, 90 * SECOND);
         assert!(took <= 4 * SECOND, "seed {seed}: {took:?}");
     }
 }
 
 /// Returns a bootstrapped, settled cluster. With the WAN profile, each server has its own location.
-fn founded(seed: u64, timing: Timing, count: usize) -> (World, Vec<Node>) {
-    let mut world = World::new(seed);
+fn bootstrapped_cluster(seed: u64, timing: Timing, count: usize) -> (Simulation, Vec<HostIndex>) {
+    let mut world = Simulation::new(seed);
     world.timing = timing;
     let nodes = world.add_servers(count, u16::try_from(count).unwrap());
     if timing == Timing::WAN {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut place = || [rng.random_range(0.0..80.0), rng.random_range(0.0..80.0)];
-        world.network.places.extend(nodes.iter().map(|node| (*node, place())));
+        world.network.positions.extend(nodes.iter().map(|node| (*node, place())));
     }
-    world.found(&nodes, 90 * SECOND);
+    world.bootstrap(&nodes, 90 * SECOND);
     (world, nodes)
 }
 
 /// Asserts that all nodes agree within `limit`, and that none of `these` has declared another of them failed since
 /// `from`.
 fn assert_agreement(
-    world: &mut World,
+    world: &mut Simulation,
     limit: Duration,
-    nodes: &[Node],
-    these: &[Node],
+    nodes: &[HostIndex],
+    these: &[HostIndex],
     from: usize,
     what: &str,
 ) {
@@ -111,37 +117,37 @@ fn assert_agreement(
 /// Drops a member's outgoing packets. It learns that it was declared failed, renews its identity, and after half a
 /// minute declares all others failed. Without the guard, the others treat it as a new member when it recovers, and
 /// accept those declarations.
-fn mute(seed: u64, timing: Timing) {
-    let (mut world, nodes) = founded(seed, timing, 3 + usize::try_from(seed % 8).unwrap());
+fn check_egress_loss_recovery(seed: u64, timing: Timing) {
+    let (mut world, nodes) = bootstrapped_cluster(seed, timing, 3 + usize::try_from(seed % 8).unwrap());
     let (mute, others) = nodes.split_first().unwrap();
     let (from, before) = (world.history.changes.len(), renewals(&world, others));
     others.iter().for_each(|to| world.cut_one_way(*mute, *to));
     world.run_for(26 * SECOND + SECOND / 2 * u32::try_from(seed).unwrap());
-    world.mend();
+    world.heal();
     let what = format!("{:?}, seed {seed}", timing.probe_period);
     assert_agreement(&mut world, 20 * SECOND, &nodes, others, from, &what);
     assert_eq!(renewals(&world, others), before, "{what}: others renew themselves");
 }
 
 #[test]
-fn a_member_that_was_not_heard_disturbs_no_other_when_it_is_back() {
+fn member_recovering_from_egress_loss_fails_no_peers() {
     for timing in [Timing::LOCAL, Timing::LAN] {
-        for seed in 0..share::of(16) {
-            mute(seed, timing);
+        for seed in 0..share::scaled(16) {
+            check_egress_loss_recovery(seed, timing);
         }
     }
 }
 
 /// Heals a partition while members are still being declared failed, one by one. Members of the smaller side then
 /// overestimate its size, and failure declarations from both sides are in flight.
-fn ends_while_verdicts_fall(seed: u64) {
-    let (mut world, nodes) = founded(seed, Timing::WAN, 4 + usize::try_from(seed % 7).unwrap());
+fn check_heal_during_declarations(seed: u64) {
+    let (mut world, nodes) = bootstrapped_cluster(seed, Timing::WAN, 4 + usize::try_from(seed % 7).unwrap());
     let (smaller, larger) = nodes.split_at((nodes.len() - 1) / 2);
     let (from, before) = (world.history.changes.len(), renewals(&world, larger));
     world.cut(smaller, larger);
     world.run_for(9 * SECOND + SECOND / 2 * u32::try_from(seed).unwrap());
-    let judged = smaller.iter().all(|gone| world.all_say(larger, *gone, Failed));
-    world.mend();
+    let judged = smaller.iter().all(|gone| world.all_report_status(larger, *gone, Failed));
+    world.heal();
     let what = format!("{} of {}, seed {seed}", smaller.len(), nodes.len());
     assert_agreement(&mut world, 90 * SECOND, &nodes, larger, from, &what);
     if judged {
@@ -150,35 +156,35 @@ fn ends_while_verdicts_fall(seed: u64) {
 }
 
 #[test]
-fn a_partition_that_ends_while_verdicts_fall_makes_no_member_fail_on_its_own_side() {
+fn healing_during_failure_declarations_causes_no_same_side_failures() {
     for seed in 0..40 {
-        ends_while_verdicts_fall(seed);
+        check_heal_during_declarations(seed);
     }
 }
 
 /// Drops a member's outgoing packets, so it suspects its peers and they never learn of the suspicion. Without the
 /// guard, the suspicion lasts for the whole suspicion timeout.
-fn untold_suspect(seed: u64) {
-    let (mut world, nodes) = founded(seed, Timing::WAN, 3);
+fn check_unnotified_suspect(seed: u64) {
+    let (mut world, nodes) = bootstrapped_cluster(seed, Timing::WAN, 3);
     let (mute, others) = nodes.split_first().unwrap();
     let from = world.history.changes.len();
     others.iter().for_each(|to| world.cut_one_way(*mute, *to));
     world.run_for(5 * SECOND + SECOND / 20 * u32::try_from(seed).unwrap());
-    world.mend();
+    world.heal();
     assert_agreement(&mut world, 15 * SECOND, &nodes, others, from, &format!("seed {seed}"));
 }
 
 #[test]
-fn a_suspect_that_was_never_told_is_told_when_it_is_heard() {
+fn unnotified_suspect_is_notified_on_next_contact() {
     for seed in 0..40 {
-        untold_suspect(seed);
+        check_unnotified_suspect(seed);
     }
 }
 
 /// The node's pings address its peers' previous generations, and a node that hears from no peer declares none failed.
 /// Recovery must not have to wait for the next anti-entropy round.
 #[test]
-fn a_node_finds_the_others_again_that_have_restarted_and_forgotten_it() {
+fn node_rejoins_peers_that_restarted_and_forgot_it() {
     for seed in 0..20 {
         let (mut world, nodes) = cluster(seed, 3);
         world.run_for(60 * SECOND);

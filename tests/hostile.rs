@@ -11,38 +11,38 @@ use chronik_agent::wire;
 use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::{
-    awaiting::{now, within},
-    cluster::{addrs, all_say, ever_said, loopback, start, trio},
+    awaiting::{now, poll_until},
+    cluster::{addrs, all_list_members, ever_logged_status, loopback, start, start_trio},
     memory,
-    running::Agent,
+    running::AgentProcess,
 };
 
-const ALL: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
+const ALL_ALIVE: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
 const DATAGRAMS: u32 = 100_000;
 /// Limit on resident memory. An idle agent uses 10 to 15 MB in a development build.
-const RSS_MB: u64 = 96;
+const MAX_RSS_MB: u64 = 96;
 
-pub(crate) fn rss_mb(agent: &Agent) -> u64 {
+pub(crate) fn rss_mb(agent: &AgentProcess) -> u64 {
     memory::peak_kb(agent.pid()) / 1024
 }
 
-fn refused(agent: &Agent) -> u64 {
+fn refused(agent: &AgentProcess) -> u64 {
     agent.get("/v1/info").json()["counters"]["refused"].as_u64().unwrap()
 }
 
-pub(crate) fn gossip_addr(agent: &Agent) -> SocketAddr {
+pub(crate) fn gossip_addr(agent: &AgentProcess) -> SocketAddr {
     agent.get("/v1/self").json()["bound"].as_str().unwrap().parse().unwrap()
 }
 
 /// Asserts that no agent ever declared a member failed. Refuted suspicions are allowed, since they occur on a busy
 /// machine.
-pub(crate) fn assert_none_was_called_failed(agents: &[&Agent]) {
+pub(crate) fn assert_none_declared_failed(agents: &[&AgentProcess]) {
     for agent in agents {
         for name in ["a", "b", "c"] {
-            assert!(!ever_said(agent, name, "failed"), "{}", agent.log());
+            assert!(!ever_logged_status(agent, name, "failed"), "{}", agent.log());
         }
     }
-    within(Duration::from_secs(5), || all_say(agents.iter().copied(), &ALL));
+    poll_until(Duration::from_secs(5), || all_list_members(agents.iter().copied(), &ALL_ALIVE));
 }
 
 /// Forwards TCP connections in both directions indefinitely, so that a TCP probe of the tap's address reaches the agent
@@ -65,7 +65,7 @@ fn forward_streams(tap: TcpListener, to: SocketAddr) {
 
 /// Starts three agents, the first of which advertises the address of a forwarding tap. Also returns the datagrams
 /// captured so far.
-pub(crate) fn tapped_trio(more: &[&str]) -> ([Agent; 3], Vec<Vec<u8>>) {
+pub(crate) fn tapped_trio(more: &[&str]) -> ([AgentProcess; 3], Vec<Vec<u8>>) {
     let (addrs, seeds) = addrs(3);
     let tap = UdpSocket::bind((loopback(), 7946)).unwrap();
     let streams = TcpListener::bind(tap.local_addr().unwrap()).unwrap();
@@ -79,7 +79,7 @@ pub(crate) fn tapped_trio(more: &[&str]) -> ([Agent; 3], Vec<Vec<u8>>) {
     tap.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
     let mut packets = Vec::new();
     let mut buffer = [0; 2048];
-    while packets.len() < 60 || all_say([&a, &b, &c], &ALL).is_err() {
+    while packets.len() < 60 || all_list_members([&a, &b, &c], &ALL_ALIVE).is_err() {
         let (length, _) = tap.recv_from(&mut buffer).unwrap();
         tap.send_to(&buffer[..length], to).unwrap();
         packets.push(buffer[..length].to_vec());
@@ -124,7 +124,7 @@ pub(crate) fn datagram(rng: &mut StdRng, packets: &[Vec<u8>]) -> Vec<u8> {
 }
 
 #[test]
-fn a_hundred_thousand_datagrams_change_nothing() {
+fn hundred_thousand_malicious_datagrams_have_no_effect() {
     let seed = 20_261_122;
     println!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
@@ -142,23 +142,23 @@ fn a_hundred_thousand_datagrams_change_nothing() {
         }
     }
     println!("{DATAGRAMS} datagrams sent in {:?}", begin.elapsed());
-    within(Duration::from_secs(5), || all_say([&a, &b, &c], &ALL));
+    poll_until(Duration::from_secs(5), || all_list_members([&a, &b, &c], &ALL_ALIVE));
     // The counters are published once a second.
-    let refused = within(Duration::from_secs(5), || {
+    let refused = poll_until(Duration::from_secs(5), || {
         let refused = refused(&a) - before;
         (refused > u64::from(DATAGRAMS) / 6).then_some(refused).ok_or_else(|| format!("{refused} refused"))
     });
     println!("refused by the first: {refused:?} of {}", DATAGRAMS / 3);
     for agent in [&a, &b, &c] {
         println!("peak of resident memory: {} MB", rss_mb(agent));
-        assert!(rss_mb(agent) < RSS_MB);
+        assert!(rss_mb(agent) < MAX_RSS_MB);
     }
-    assert_none_was_called_failed(&[&a, &b, &c]);
+    assert_none_declared_failed(&[&a, &b, &c]);
 }
 
 #[test]
-fn the_api_is_served_while_datagrams_pour_in() {
-    let [a, b, c] = trio(&[]);
+fn api_responds_during_datagram_flood() {
+    let [a, b, c] = start_trio(&[]);
     let to = gossip_addr(&a);
     let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
     // The most expensive kind of garbage: it is read completely before it is rejected.
@@ -176,21 +176,21 @@ fn the_api_is_served_while_datagrams_pour_in() {
     let floods: Vec<_> = (0..2).map(flood).collect();
     let taken_in = || a.get("/v1/info").json()["counters"]["datagrams_in"].as_u64().unwrap();
     let pouring = || Some(taken_in()).filter(|count| *count > 10_000).ok_or_else(|| "no flood".to_owned());
-    let (before, _) = within(Duration::from_secs(10), pouring);
+    let (before, _) = poll_until(Duration::from_secs(10), pouring);
     for _ in 0..5 {
         let begin = now();
-        let answer = a.post("/v1/join", "{\"addrs\":[\"127.0.0.1:1\"]}");
-        assert_eq!(answer.status(), 200);
+        let response = a.post("/v1/join", "{\"addrs\":[\"127.0.0.1:1\"]}");
+        assert_eq!(response.status(), 200);
         println!("a join was answered in {:?}", begin.elapsed());
         assert!(begin.elapsed() < Duration::from_secs(2));
     }
     // The counters are published once a second.
     let more = || Some(taken_in()).filter(|count| *count > before).ok_or_else(|| "no flood".to_owned());
-    let (after, _) = within(Duration::from_secs(5), more);
+    let (after, _) = poll_until(Duration::from_secs(5), more);
     stop.store(true, std::sync::atomic::Ordering::Relaxed);
     floods.into_iter().for_each(|flood| flood.join().unwrap());
     println!("{} datagrams meanwhile", after - before);
-    assert_none_was_called_failed(&[&a, &b, &c]);
+    assert_none_declared_failed(&[&a, &b, &c]);
 }
 
 /// Opens a TCP connection from the given loopback address.
@@ -217,11 +217,11 @@ fn is_closed(stream: &mut TcpStream) -> bool {
 }
 
 #[test]
-fn streams_of_strangers_are_closed_and_cost_nothing() {
+fn untrusted_connections_are_closed_cheaply() {
     let seed = 20_261_123;
     println!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
-    let [a, mut b, c] = trio(&["--log-level", "info,chronik_agent=debug"]);
+    let [a, mut b, c] = start_trio(&["--log-level", "info,chronik_agent=debug"]);
     let to = gossip_addr(&a);
     let before = refused(&a);
     let mut random = vec![0; 4096];
@@ -240,14 +240,14 @@ fn streams_of_strangers_are_closed_and_cost_nothing() {
         let mut stream = TcpStream::connect(to).unwrap();
         stream.write_all(saying).unwrap();
         let end = || is_closed(&mut stream).then_some(()).ok_or_else(|| format!("open after {saying:?}"));
-        within(Duration::from_secs(2), end);
+        poll_until(Duration::from_secs(2), end);
     }
     // The counters are published once a second.
     let counted = || match refused(&a) - before {
         count if count == sayings.len() as u64 => Ok(()),
         count => Err(format!("{count} of {} refused", sayings.len())),
     };
-    within(Duration::from_secs(3), counted);
+    poll_until(Duration::from_secs(3), counted);
     // Slow connections announce a maximum-size frame, send a few bytes and stay open. Without a per-source limit, one
     // host would use up all connection slots.
     let slow = |host, count: usize| -> Vec<_> {
@@ -264,7 +264,7 @@ fn streams_of_strangers_are_closed_and_cost_nothing() {
     let (one, other) = (loopback(), loopback());
     let mut greedy = slow(one, 300);
     let mut end = || greedy.iter_mut().filter_map(|stream| is_closed(stream).then_some(())).count();
-    within(Duration::from_secs(5), || match end() {
+    poll_until(Duration::from_secs(5), || match end() {
         276 => Ok(()),
         count => Err(format!("{count} of 300 streams of one host are closed")),
     });
@@ -272,20 +272,20 @@ fn streams_of_strangers_are_closed_and_cost_nothing() {
     // Meanwhile the cluster still detects a crash, and a rejoin, which needs a TCP connection.
     b.kill();
     let gone = [("a", "alive"), ("b", "failed"), ("c", "alive")];
-    within(Duration::from_secs(3), || all_say([&a, &c], &gone));
+    poll_until(Duration::from_secs(3), || all_list_members([&a, &c], &gone));
     b.restart();
-    within(Duration::from_secs(3), || all_say([&a, &b, &c], &ALL));
+    poll_until(Duration::from_secs(3), || all_list_members([&a, &b, &c], &ALL_ALIVE));
     println!("peak of resident memory after {} slow streams: {} MB", slow.len(), rss_mb(&a));
-    assert!(rss_mb(&a) < RSS_MB);
+    assert!(rss_mb(&a) < MAX_RSS_MB);
     for mut stream in slow {
         let end = || is_closed(&mut stream).then_some(()).ok_or_else(|| "a slow stream is open".to_owned());
-        within(Duration::from_secs(15), end);
+        poll_until(Duration::from_secs(15), end);
     }
 }
 
 #[test]
-fn frames_as_long_as_allowed_do_not_fill_the_memory() {
-    let [a, b, c] = trio(&[]);
+fn maximum_size_frames_do_not_exhaust_memory() {
+    let [a, b, c] = start_trio(&[]);
     let to = gossip_addr(&a);
     let senders: Vec<_> = (0..24)
         .map(|_| {
@@ -301,6 +301,6 @@ fn frames_as_long_as_allowed_do_not_fill_the_memory() {
         .collect();
     let streams: Vec<_> = senders.into_iter().map(|sender| sender.join().unwrap()).collect();
     println!("peak of resident memory with {} long frames: {} MB", streams.len(), rss_mb(&a));
-    assert!(rss_mb(&a) < RSS_MB, "{} MB", rss_mb(&a));
-    assert_none_was_called_failed(&[&a, &b, &c]);
+    assert!(rss_mb(&a) < MAX_RSS_MB, "{} MB", rss_mb(&a));
+    assert_none_declared_failed(&[&a, &b, &c]);
 }

@@ -6,27 +6,27 @@ use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt as _, time::Du
 use jiff::Timestamp;
 
 use crate::{
-    awaiting::within,
-    cluster::{addrs, all_say, loopback, start, statuses, trio},
-    founding_api::{Place, places, seeds},
-    remedies::another,
-    running::{Agent, Dir, Ended, program},
+    awaiting::poll_until,
+    cluster::{addrs, all_list_members, loopback, start, start_trio, statuses},
+    founding_api::{AgentSlot, agent_slots, seeds},
+    remedies::has_new_id,
+    running::{AgentProcess, CliOutput, TestDir, agent_command},
 };
 
 /// Runs an agent that is expected to fail at startup, and waits for it to exit.
-fn run_refused(flags: &[&str]) -> Ended {
+fn run_failing_agent(flags: &[&str]) -> CliOutput {
     let bind = loopback().to_string();
-    program().args(["--bind", &bind, "--http", "127.0.0.1:0"]).args(flags).output().unwrap().into()
+    agent_command().args(["--bind", &bind, "--http", "127.0.0.1:0"]).args(flags).output().unwrap().into()
 }
 
-fn state(agent: &Agent) -> String {
+fn state(agent: &AgentProcess) -> String {
     agent.dir.0.join("state").display().to_string()
 }
 
 #[test]
-fn a_state_directory_has_one_agent() {
+fn state_directory_is_locked_by_one_agent() {
     let agent = start("a", &loopback().to_string(), &[]);
-    let Ended { code, error: log, .. } = run_refused(&["--state-dir", &state(&agent)]);
+    let CliOutput { code, stderr: log, .. } = run_failing_agent(&["--state-dir", &state(&agent)]);
     let expected = format!(
         "--state-dir {} is in use by another agent (process {}); stop that one, or give this one a directory of its own",
         state(&agent),
@@ -37,41 +37,41 @@ fn a_state_directory_has_one_agent() {
 }
 
 #[test]
-fn a_port_in_use_is_named_with_its_remedy() {
+fn port_in_use_error_suggests_fix() {
     let bind = loopback().to_string();
     let _agent = start("a", &bind, &[]);
-    let dir = Dir::new();
+    let dir = TestDir::new();
     let state = dir.0.join("other");
-    let output = program()
+    let output = agent_command()
         .args(["--bind", &bind, "--http", "127.0.0.1:0", "--state-dir"])
         .arg(&state)
         .output()
         .unwrap();
-    let Ended { code, error: log, .. } = output.into();
+    let CliOutput { code, stderr: log, .. } = output.into();
     assert_eq!(code, 1);
     let expected = format!("--bind {bind}:7946: cannot listen on TCP: ");
     assert!(log.contains(&expected) && log.contains("choose another --bind"), "{log}");
     // A port that is in use only for UDP is also reported.
     let udp = std::net::UdpSocket::bind((loopback(), 7946)).unwrap();
     let addr = udp.local_addr().unwrap();
-    let output = program()
+    let output = agent_command()
         .args(["--bind", &addr.to_string(), "--http", "127.0.0.1:0", "--state-dir"])
         .arg(&state)
         .output()
         .unwrap();
-    let Ended { code, error: log, .. } = output.into();
+    let CliOutput { code, stderr: log, .. } = output.into();
     assert_eq!(code, 1);
     assert!(log.contains(&format!("--bind {addr}: cannot listen on UDP: ")), "{log}");
 }
 
 #[test]
-fn a_directory_that_may_not_be_written_to_is_named() {
-    let dir = Dir::new();
+fn unwritable_state_directory_is_reported() {
+    let dir = TestDir::new();
     let closed = dir.0.join("closed");
     fs::create_dir(&closed).unwrap();
     fs::set_permissions(&closed, fs::Permissions::from_mode(0o555)).unwrap();
     fs::set_permissions(&dir.0, fs::Permissions::from_mode(0o755)).unwrap();
-    let binary = program().get_program().to_owned();
+    let binary = agent_command().get_program().to_owned();
     let state = closed.join("state").display().to_string();
     let args = ["--bind", "127.0.0.1:0", "--http", "127.0.0.1:0", "--state-dir", &state];
     // Root can write anywhere, so switch to the user `nobody`. That user cannot enter root's directories, so it runs a
@@ -85,7 +85,7 @@ fn a_directory_that_may_not_be_written_to_is_named() {
     } else {
         std::process::Command::new(binary)
     };
-    let Ended { code, error: log, .. } = command.args(args).output().unwrap().into();
+    let CliOutput { code, stderr: log, .. } = command.args(args).output().unwrap().into();
     assert_eq!(code, 1, "{log}");
     let expected = format!("--state-dir {state}: cannot make the directory: Permission denied");
     assert!(
@@ -95,7 +95,7 @@ fn a_directory_that_may_not_be_written_to_is_named() {
 }
 
 #[test]
-fn a_damaged_identity_is_reported_left_alone_and_votes_nothing() {
+fn corrupt_identity_is_reported_preserved_and_blocks_voting() {
     let mut agent = start("a", &loopback().to_string(), &[]);
     agent.kill();
     let file = agent.dir.0.join("state/node.json");
@@ -105,12 +105,12 @@ fn a_damaged_identity_is_reported_left_alone_and_votes_nothing() {
         agent.restart();
         assert_eq!(agent.get("/livez").status(), 200, "it gossips on");
         let log = agent.log();
-        for said in [
+        for message in [
             &format!("{} is unreadable (", file.display()),
             "this agent cannot vote in bootstrap",
             "to start as a new node",
         ] {
-            assert!(log.contains(said), "{said:?} is not in\n{log}");
+            assert!(log.contains(message), "{message:?} is not in\n{log}");
         }
         agent.kill();
         assert_eq!(fs::read(&file).unwrap(), damaged, "nothing is mended in silence");
@@ -120,7 +120,7 @@ fn a_damaged_identity_is_reported_left_alone_and_votes_nothing() {
 }
 
 #[test]
-fn a_damaged_list_of_peers_is_no_obstacle() {
+fn corrupt_peer_cache_does_not_block_startup() {
     let mut agent = start("a", &loopback().to_string(), &[]);
     agent.kill();
     fs::write(agent.dir.0.join("state/peers.json"), "garbage").unwrap();
@@ -133,39 +133,39 @@ fn a_damaged_list_of_peers_is_no_obstacle() {
 }
 
 #[test]
-fn a_node_without_seeds_comes_back_by_its_memory() {
+fn node_without_seeds_rejoins_via_peer_cache() {
     let (addrs, seeds) = addrs(2);
     let a = start("a", &addrs[0], &["--join", &seeds]);
     let mut b = start("b", &addrs[1], &[]);
     let both = [("a", "alive"), ("b", "alive")];
-    within(Duration::from_secs(5), || all_say([&a, &b], &both));
+    poll_until(Duration::from_secs(5), || all_list_members([&a, &b], &both));
     let peers = b.dir.0.join("state/peers.json");
-    within(Duration::from_secs(15), || {
+    poll_until(Duration::from_secs(15), || {
         peers.exists().then_some(()).ok_or_else(|| "no peers.json".to_owned())
     });
     b.signal("TERM");
-    assert_eq!(b.wait_for_end(), 0);
+    assert_eq!(b.wait_for_exit(), 0);
     b.restart();
-    within(Duration::from_secs(1), || all_say([&a, &b], &both));
+    poll_until(Duration::from_secs(1), || all_list_members([&a, &b], &both));
 }
 
 #[test]
-fn a_copied_state_directory_is_reported_by_both_and_the_copy_stops() {
-    let [a, b, c] = trio(&[]);
-    let told = |agent: &Agent| {
+fn copied_state_directory_is_reported_by_both_and_copy_stops() {
+    let [a, b, c] = start_trio(&[]);
+    let told = |agent: &AgentProcess| {
         let answer = agent.get("/v1/bootstrap?look=true").json();
         if answer["decision"] == "bootstrap" { Ok(()) } else { Err(answer.to_string()) }
     };
-    within(Duration::from_secs(10), || told(&b));
-    let copy = Dir::new();
+    poll_until(Duration::from_secs(10), || told(&b));
+    let copy = TestDir::new();
     fs::create_dir(copy.0.join("state")).unwrap();
     fs::copy(b.dir.0.join("state/node.json"), copy.0.join("state/node.json")).unwrap();
     let (bind, seed) =
         (loopback().to_string(), a.get("/v1/self").json()["addr"].as_str().unwrap().to_owned());
     let original = b.get("/v1/self").json()["addr"].as_str().unwrap().to_owned();
     let seeds = format!("{seed},{original}");
-    let twin = Agent::launch(copy, &["--node-name", "twin", "--bind", &bind, "--join", &seeds]);
-    let conflict = |agent: &Agent, other: &str| {
+    let twin = AgentProcess::launch(copy, &["--node-name", "twin", "--bind", &bind, "--join", &seeds]);
+    let conflict = |agent: &AgentProcess, other: &str| {
         let quorum = agent.get("/v1/quorum").json();
         let reason = format!(
             "the agent at {other} has this node's id: one state directory was copied; stop one of the two and delete its copy"
@@ -173,9 +173,9 @@ fn a_copied_state_directory_is_reported_by_both_and_the_copy_stops() {
         let so = quorum["status"] == "conflict" && quorum["reasons"][0] == reason;
         so.then_some(()).ok_or_else(|| quorum.to_string())
     };
-    let bound = Duration::from_secs(10);
-    within(bound, || conflict(&twin, &original));
-    within(bound, || conflict(&b, &format!("{bind}:7946")));
+    let timeout = Duration::from_secs(10);
+    poll_until(timeout, || conflict(&twin, &original));
+    poll_until(timeout, || conflict(&b, &format!("{bind}:7946")));
     for agent in [&b, &twin] {
         assert!(
             agent.log().contains("has this node's id: one state directory was copied"),
@@ -185,32 +185,32 @@ fn a_copied_state_directory_is_reported_by_both_and_the_copy_stops() {
     }
     // The members that the cluster knew stay, at their addresses.
     let all = [("a", "alive"), ("b", "alive"), ("c", "alive")];
-    within(bound, || all_say([&a, &b, &c], &all));
-    let at = |agent: &Agent| {
+    poll_until(timeout, || all_list_members([&a, &b, &c], &all));
+    let at = |agent: &AgentProcess| {
         let members = agent.get("/v1/members").json();
         let listed = members["members"].as_array().unwrap();
         listed.iter().find(|member| member["name"] == "b").map(|member| member["addr"].clone())
     };
     // Peers may have seen the copy first; the original then starts a new generation once the copy has stopped.
-    let is_there = |agent: &Agent| {
+    let is_there = |agent: &AgentProcess| {
         let found = at(agent);
         if found == Some(original.clone().into()) { Ok(()) } else { Err(format!("b is at {found:?}")) }
     };
-    within(bound, || is_there(&a));
-    within(bound, || is_there(&c));
+    poll_until(timeout, || is_there(&a));
+    poll_until(timeout, || is_there(&c));
 }
 
 /// Covers host images and cloned volumes. An agent that has never voted can safely take a new node id.
 #[test]
-fn copies_of_a_directory_that_holds_no_vote_become_nodes_of_their_own() {
-    let places = places(4);
+fn copied_directory_without_vote_gets_new_node_id() {
+    let places = agent_slots(4);
     let seeds = seeds(&places);
     let flags = ["--join", &seeds, "--join-only"];
-    let id = |agent: &Agent| agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
+    let id = |agent: &AgentProcess| agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
     let mut image = places[0].start(&flags);
     let before = id(&image);
     image.kill();
-    let copied = |place: &Place, files: &[&str]| {
+    let copied = |place: &AgentSlot, files: &[&str]| {
         let state = place.dir.0.join("state");
         fs::create_dir(&state).unwrap();
         for file in files {
@@ -223,23 +223,23 @@ fn copies_of_a_directory_that_holds_no_vote_become_nodes_of_their_own() {
     let noted = copied(&places[1], &["node.json", "home.json"]);
     assert_ne!(id(&noted), before);
     let pair = [copied(&places[2], &["node.json"]), copied(&places[3], &["node.json"])];
-    within(Duration::from_secs(10), || pair.iter().try_for_each(|agent| another(agent, &before)));
+    poll_until(Duration::from_secs(10), || pair.iter().try_for_each(|agent| has_new_id(agent, &before)));
     let all = ["node-2", "node-3", "node-4"];
-    let alive = |agent: &Agent| {
+    let alive = |agent: &AgentProcess| {
         let listed = statuses(agent);
         let is_alive = |name: &&str| listed.get(*name).is_some_and(|status| status == "alive");
         if all.iter().all(is_alive) { Ok(()) } else { Err(format!("{listed:?}")) }
     };
     let [one, other] = &pair;
-    within(Duration::from_secs(10), || [&noted, one, other].into_iter().try_for_each(alive));
+    poll_until(Duration::from_secs(10), || [&noted, one, other].into_iter().try_for_each(alive));
     let ids: BTreeSet<String> = [&noted, one, other].into_iter().map(id).collect();
     assert_eq!(ids.len(), 3);
 }
 
 /// An operator who has changed a provider's addresses does not have to wait for the next poll.
 #[test]
-fn providers_are_asked_again_on_sighup() {
-    let [a, ..] = trio(&[]);
+fn sighup_polls_providers_again() {
+    let [a, ..] = start_trio(&[]);
     let asked =
         |field: &str| a.get("/v1/discovery").json()["providers"][0][field].as_str().unwrap().to_owned();
     let time = |text: &str| text.parse::<Timestamp>().unwrap();
@@ -249,8 +249,8 @@ fn providers_are_asked_again_on_sighup() {
         let wait = time(&next).duration_since(time(&answered));
         if wait.as_secs() >= 10 { Ok(answered) } else { Err(format!("asks again in {wait:?}")) }
     };
-    let (before, _) = within(Duration::from_secs(30), settled);
+    let (before, _) = poll_until(Duration::from_secs(30), settled);
     a.signal("HUP");
     let again = || if asked("answered") == before { Err("it waits".to_owned()) } else { Ok(()) };
-    within(Duration::from_secs(3), again);
+    poll_until(Duration::from_secs(3), again);
 }

@@ -9,22 +9,22 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::Value;
 
 use crate::{
-    awaiting::{now, within},
+    awaiting::{now, poll_until},
     cluster::addrs,
     environment,
-    running::{Agent, Dir},
+    running::{AgentProcess, TestDir},
 };
 
 /// Seconds of killing in an ordinary test run.
 const SECONDS: u64 = 16;
 /// Duration of one round, which bootstraps a new cluster while agents are being killed.
-const ROUND: Duration = Duration::from_secs(4);
+const ROUND_DURATION: Duration = Duration::from_secs(4);
 /// Time to recover after the last kill.
-const RECOVERED: Duration = Duration::from_secs(30);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An agent, and the state that it must retain across kills.
-struct Victim {
-    agent: Agent,
+struct KillTarget {
+    agent: AgentProcess,
     id: String,
     cluster: Option<String>,
     /// Highest configuration index that the agent has acknowledged.
@@ -33,10 +33,10 @@ struct Victim {
     promised: (u64, String),
 }
 
-impl Victim {
+impl KillTarget {
     fn start(name: &str, bind: &str, seeds: &str) -> Self {
         let flags = ["--node-name", name, "--bind", bind, "--join", seeds, "--bootstrap-expect", "3"];
-        let agent = Agent::launch(Dir::new(), &flags);
+        let agent = AgentProcess::launch(TestDir::new(), &flags);
         let id = own_id(&agent);
         Self { agent, id, cluster: None, acknowledged: 0, promised: (0, String::new()) }
     }
@@ -61,9 +61,9 @@ impl Victim {
         let body = format!(
             r#"{{"cluster_id":"{cluster}","config_index":{index},"voters":[{{"ordinal":1}},{{"ordinal":2}},{{"ordinal":3}}]}}"#
         );
-        let answer = self.agent.put("/v1/bootstrap/established", &body);
-        assert_eq!(answer.status(), 200, "{}", answer.body);
-        let voted = answer.json()["config_index"].as_u64().unwrap();
+        let response = self.agent.put("/v1/bootstrap/established", &body);
+        assert_eq!(response.status(), 200, "{}", response.body);
+        let voted = response.json()["config_index"].as_u64().unwrap();
         self.acknowledged = self.acknowledged.max(voted);
     }
 
@@ -85,12 +85,12 @@ impl Victim {
     }
 }
 
-fn own_id(agent: &Agent) -> String {
+fn own_id(agent: &AgentProcess) -> String {
     agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned()
 }
 
 /// Reads the agent's state file, which is a checksum line followed by JSON.
-fn record(agent: &Agent) -> Value {
+fn record(agent: &AgentProcess) -> Value {
     let text = fs::read_to_string(agent.dir.0.join("state/node.json")).unwrap();
     serde_json::from_str(text.split_once('\n').unwrap().1).unwrap()
 }
@@ -99,9 +99,9 @@ fn record(agent: &Agent) -> Value {
 fn run_round(addrs: &[String], seeds: &str, rng: &mut StdRng) -> u32 {
     let names = ["a", "b", "c"];
     let mut victims: Vec<_> =
-        names.iter().zip(addrs).map(|(name, addr)| Victim::start(name, addr, seeds)).collect();
+        names.iter().zip(addrs).map(|(name, addr)| KillTarget::start(name, addr, seeds)).collect();
     let (begin, mut kills, mut index) = (now(), 0, 0);
-    while begin.elapsed() < ROUND {
+    while begin.elapsed() < ROUND_DURATION {
         let (turn, pause) = (now(), Duration::from_millis(rng.random_range(0..400)));
         while turn.elapsed() < pause {
             for victim in &mut victims {
@@ -115,8 +115,8 @@ fn run_round(addrs: &[String], seeds: &str, rng: &mut StdRng) -> u32 {
         victims[chosen].kill_and_restart();
         kills += 1;
     }
-    within(RECOVERED, || {
-        let clusters: Vec<_> = victims.iter_mut().map(Victim::check).collect();
+    poll_until(RECOVERY_TIMEOUT, || {
+        let clusters: Vec<_> = victims.iter_mut().map(KillTarget::check).collect();
         match &clusters[..] {
             [Some(one), Some(two), Some(three)] => {
                 assert!(one == two && two == three, "two clusters: {clusters:?}");
@@ -125,11 +125,11 @@ fn run_round(addrs: &[String], seeds: &str, rng: &mut StdRng) -> u32 {
             _ => Err(format!("not founded: {clusters:?}")),
         }
     });
-    let most = victims.iter().map(|victim| victim.acknowledged).max().unwrap();
-    within(RECOVERED, || {
+    let max = victims.iter().map(|victim| victim.acknowledged).max().unwrap();
+    poll_until(RECOVERY_TIMEOUT, || {
         victims.iter().try_for_each(|victim| {
             let said = victim.agent.get("/v1/bootstrap").json();
-            if said["config_index"].as_u64().unwrap() >= most { Ok(()) } else { Err(said.to_string()) }
+            if said["config_index"].as_u64().unwrap() >= max { Ok(()) } else { Err(said.to_string()) }
         })
     });
     for victim in &victims {
@@ -141,7 +141,7 @@ fn run_round(addrs: &[String], seeds: &str, rng: &mut StdRng) -> u32 {
 }
 
 #[test]
-fn kills_at_any_moment_lose_nothing() {
+fn random_sigkill_loses_no_state() {
     let seconds = environment::number("KILLING_SECONDS", SECONDS);
     let seed = 20_261_125;
     println!("seed {seed}");

@@ -6,15 +6,15 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::{
-    awaiting::{now, within},
-    cluster::{addrs, all_say, ever_said, loopback, start, statuses, trio},
+    awaiting::{now, poll_until},
+    cluster::{addrs, all_list_members, ever_logged_status, loopback, start, start_trio, statuses},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
-const ALL: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
+const ALL_ALIVE: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
 
 #[test]
-fn three_in_any_order_are_three_within_a_second_of_the_last_start() {
+fn three_agents_converge_within_one_second_in_any_start_order() {
     for order in [[0, 1, 2], [2, 0, 1], [1, 2, 0]] {
         let (addrs, seeds) = addrs(3);
         let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
@@ -24,7 +24,7 @@ fn three_in_any_order_are_three_within_a_second_of_the_last_start() {
             agents.push(start(names[*n], &addrs[*n], &flags));
         }
         // The first two have met before the last one starts.
-        within(5 * SECOND, || match statuses(&agents[0]).len() {
+        poll_until(5 * SECOND, || match statuses(&agents[0]).len() {
             2 => Ok(()),
             count => Err(format!("{count} members")),
         });
@@ -32,7 +32,7 @@ fn three_in_any_order_are_three_within_a_second_of_the_last_start() {
         assert_eq!((&quorum["expect_met"], &quorum["voters_alive"]), (&json!(false), &json!(2)));
         let begin = now();
         agents.push(start(names[order[2]], &addrs[order[2]], &flags));
-        within(SECOND.saturating_sub(begin.elapsed()), || all_say(&agents, &ALL));
+        poll_until(SECOND.saturating_sub(begin.elapsed()), || all_list_members(&agents, &ALL_ALIVE));
         println!("{order:?}: all list three {:?} after the last start", begin.elapsed());
         let quorum = agents[0].get("/v1/quorum").json();
         assert_eq!((&quorum["expect_met"], &quorum["status"]), (&json!(true), &json!("forming")));
@@ -40,92 +40,93 @@ fn three_in_any_order_are_three_within_a_second_of_the_last_start() {
 }
 
 #[test]
-fn a_crash_is_known_within_three_seconds_and_the_return_within_one_under_the_same_id() {
-    let [a, mut b, c] = trio(&[]);
-    let id = |agent: &crate::running::Agent| agent.get("/v1/self").json()["id"].clone();
+fn crash_and_rejoin_with_same_id_are_detected_promptly() {
+    let [a, mut b, c] = start_trio(&[]);
+    let id = |agent: &crate::running::AgentProcess| agent.get("/v1/self").json()["id"].clone();
     let before = id(&b);
     b.kill();
     let gone = [("a", "alive"), ("b", "failed"), ("c", "alive")];
-    let (_, took) = within(3 * SECOND, || all_say([&a, &c], &gone));
+    let (_, took) = poll_until(3 * SECOND, || all_list_members([&a, &c], &gone));
     println!("all know of the crash after {took:?}");
     let begin = now();
     b.restart();
-    within(SECOND.saturating_sub(begin.elapsed()), || all_say([&a, &b, &c], &ALL));
+    poll_until(SECOND.saturating_sub(begin.elapsed()), || all_list_members([&a, &b, &c], &ALL_ALIVE));
     println!("all list it again {:?} after its start", begin.elapsed());
     assert_eq!(id(&b), before);
 }
 
 #[test]
-fn sigterm_is_a_goodbye_within_three_seconds_and_never_a_failure() {
-    let [a, mut b, c] = trio(&[]);
+fn sigterm_leaves_within_three_seconds_without_failure() {
+    let [a, mut b, c] = start_trio(&[]);
     b.signal("TERM");
     let begin = now();
-    assert_eq!(b.wait_for_end(), 0);
+    assert_eq!(b.wait_for_exit(), 0);
     let took = begin.elapsed();
     assert!(took < 3 * SECOND, "it took {took:?}");
-    let (_, more) = within(SECOND, || all_say([&a, &c], &[("a", "alive"), ("b", "left"), ("c", "alive")]));
+    let (_, more) =
+        poll_until(SECOND, || all_list_members([&a, &c], &[("a", "alive"), ("b", "left"), ("c", "alive")]));
     println!("ended {took:?} after the signal, all call it left {more:?} later");
     for agent in [&a, &c] {
-        assert!(!ever_said(agent, "b", "failed") && !ever_said(agent, "b", "suspect"));
+        assert!(!ever_logged_status(agent, "b", "failed") && !ever_logged_status(agent, "b", "suspect"));
     }
     b.restart();
-    within(2 * SECOND, || all_say([&a, &b, &c], &ALL));
+    poll_until(2 * SECOND, || all_list_members([&a, &b, &c], &ALL_ALIVE));
 }
 
 #[test]
-fn leave_by_the_api_is_a_goodbye_too() {
-    let [a, mut b, c] = trio(&[]);
-    let answer = b.post("/v1/leave", "");
-    assert_eq!((answer.status(), answer.body.as_str()), (200, "{\"left\":true}\n"));
-    assert_eq!(b.wait_for_end(), 0);
-    within(SECOND, || all_say([&a, &c], &[("a", "alive"), ("b", "left"), ("c", "alive")]));
-    assert!(!ever_said(&a, "b", "failed") && !ever_said(&c, "b", "failed"));
+fn api_leave_is_graceful() {
+    let [a, mut b, c] = start_trio(&[]);
+    let response = b.post("/v1/leave", "");
+    assert_eq!((response.status(), response.body.as_str()), (200, "{\"left\":true}\n"));
+    assert_eq!(b.wait_for_exit(), 0);
+    poll_until(SECOND, || all_list_members([&a, &c], &[("a", "alive"), ("b", "left"), ("c", "alive")]));
+    assert!(!ever_logged_status(&a, "b", "failed") && !ever_logged_status(&c, "b", "failed"));
 }
 
 #[test]
-fn a_second_signal_aborts_the_goodbye() {
-    let [_a, mut b, _c] = trio(&[]);
+fn second_signal_aborts_graceful_leave() {
+    let [_a, mut b, _c] = start_trio(&[]);
     b.signal("TERM");
     // The first signal must have been caught, or the second would count as the first.
-    within(SECOND, || b.log().contains("leaving the cluster").then_some(()).ok_or_else(|| b.log()));
+    poll_until(SECOND, || b.log().contains("leaving the cluster").then_some(()).ok_or_else(|| b.log()));
     let begin = now();
     // Signals that immediately follow the first one count as the same stop request.
-    within(SECOND, || {
+    poll_until(SECOND, || {
         b.signal("INT");
         b.log().contains("stopped by a second signal").then_some(()).ok_or_else(|| b.log())
     });
-    assert_eq!(b.wait_for_end(), 1);
+    assert_eq!(b.wait_for_exit(), 1);
     assert!(begin.elapsed() < SECOND);
     assert!(b.log().contains("stopped by a second signal before the leave was announced"), "{}", b.log());
 }
 
 #[test]
-fn an_agent_that_stood_still_for_five_seconds_accuses_no_other() {
-    let [a, b, c] = trio(&[]);
+fn stalled_agent_does_not_declare_peers_failed() {
+    let [a, b, c] = start_trio(&[]);
     b.signal("STOP");
     let begin = now();
     let gone = [("a", "alive"), ("b", "failed"), ("c", "alive")];
-    within(3 * SECOND, || all_say([&a, &c], &gone));
-    within(6 * SECOND, || match begin.elapsed() {
+    poll_until(3 * SECOND, || all_list_members([&a, &c], &gone));
+    poll_until(6 * SECOND, || match begin.elapsed() {
         passed if passed >= 5 * SECOND => Ok(()),
         passed => Err(format!("only {passed:?} have passed")),
     });
     b.signal("CONT");
-    let (_, took) = within(3 * SECOND, || all_say([&a, &b, &c], &ALL));
+    let (_, took) = poll_until(3 * SECOND, || all_list_members([&a, &b, &c], &ALL_ALIVE));
     println!("all list three {took:?} after it went on");
     for (observer, healthy) in [(&a, "c"), (&b, "a"), (&b, "c"), (&c, "a")] {
-        assert!(!ever_said(observer, healthy, "failed"), "{}", observer.log());
+        assert!(!ever_logged_status(observer, healthy, "failed"), "{}", observer.log());
     }
 }
 
 #[test]
-fn two_of_three_expected_are_not_enough() {
+fn two_of_three_expected_servers_are_not_enough() {
     let (addrs, seeds) = addrs(3);
     let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
     let agents = [start("a", &addrs[0], &flags), start("b", &addrs[1], &flags)];
     let observer = start("o", &addrs[2], &["--join", &seeds, "--role", "observer"]);
     let there = [("a", "alive"), ("b", "alive"), ("o", "alive")];
-    within(3 * SECOND, || all_say([&agents[0], &agents[1], &observer], &there));
+    poll_until(3 * SECOND, || all_list_members([&agents[0], &agents[1], &observer], &there));
     for agent in &agents {
         let quorum = agent.get("/v1/quorum").json();
         let fields =
@@ -138,13 +139,13 @@ fn two_of_three_expected_are_not_enough() {
 }
 
 #[test]
-fn endpoints_and_tags_reach_the_others() {
+fn endpoints_and_tags_propagate_to_peers() {
     let (addrs, seeds) = addrs(2);
     let flags = ["--join", &seeds, "--endpoint", "raft=:5001,kafka=db1:9092", "--tag", "zone=a"];
     let a = start("a", &addrs[0], &flags);
     let b = start("b", &addrs[1], &["--join", &seeds]);
     let raft = format!("{}:5001", addrs[0]);
-    within(2 * SECOND, || {
+    poll_until(2 * SECOND, || {
         let members = b.get("/v1/members?tag=zone=a").json();
         let endpoints = &members["members"][0]["endpoints"];
         let wanted = json!({"kafka": "db1:9092", "raft": raft});
@@ -154,16 +155,16 @@ fn endpoints_and_tags_reach_the_others() {
 }
 
 #[test]
-fn a_long_poll_wakes_when_a_member_dies() {
-    let [a, mut b, c] = trio(&[]);
+fn long_poll_wakes_when_member_fails() {
+    let [a, mut b, c] = start_trio(&[]);
     // The first change is the suspicion, the last the failure.
     let mut index = a.get("/v1/members").header("x-chronik-index").to_owned();
     b.kill();
     let killed = now();
     let statuses = loop {
-        let answer = a.get(&format!("/v1/members?index={index}&wait=10s"));
-        answer.header("x-chronik-index").clone_into(&mut index);
-        let members = answer.json()["members"].clone();
+        let response = a.get(&format!("/v1/members?index={index}&wait=10s"));
+        response.header("x-chronik-index").clone_into(&mut index);
+        let members = response.json()["members"].clone();
         let status = |name: &str| {
             let member = members.as_array().unwrap().iter().find(|member| member["name"] == name).cloned();
             member.map_or(String::new(), |member| member["status"].as_str().unwrap().to_owned())
@@ -179,19 +180,19 @@ fn a_long_poll_wakes_when_a_member_dies() {
 }
 
 #[test]
-fn an_agent_without_seeds_is_joined_by_hand() {
+fn agent_without_seeds_can_be_joined_manually() {
     let a = start("a", &loopback().to_string(), &[]);
     let addr = loopback().to_string();
     let b = start("b", &addr, &[]);
     let answer = a.post("/v1/join", &format!("{{\"addrs\":[\"{addr}\",\"127.0.0.1:1\"]}}")).json();
     assert_eq!(answer["joined"], 1, "{answer}");
-    within(SECOND, || all_say([&a, &b], &[("a", "alive"), ("b", "alive")]));
+    poll_until(SECOND, || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
     let refused = answer["results"].as_array().unwrap().iter().find(|result| result["error"].is_string());
     assert_eq!(refused.unwrap()["error"], "connection refused: nothing listens there");
 }
 
 #[test]
-fn joining_the_port_of_the_api_says_so() {
+fn joining_api_port_is_diagnosed() {
     let a = start("a", &loopback().to_string(), &[]);
     let b = start("b", &loopback().to_string(), &[]);
     let answer = a.post("/v1/join", &format!("{{\"addrs\":[\"{}\"]}}", b.http)).json();

@@ -7,37 +7,33 @@ use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 use serde_json::{Value, json};
 
 use crate::{
-    awaiting::within,
-    cluster::{addrs, all_say, start},
-    founding_api::{LOOK, places, wait_until},
-    running::{Agent, Dir, Ended, program, run},
+    awaiting::poll_until,
+    cluster::{addrs, all_list_members, start},
+    founding_api::{PEEK_DECISION_PATH, agent_slots, wait_until},
+    running::{AgentProcess, CliOutput, TestDir, agent_command, run},
 };
 
 /// The way a message is tested.
-enum Row {
+enum MessageCoverage {
     /// The name of the test that covers the message.
     Test(&'static str),
     /// No test: the message rejects nothing, and only says where to find more information.
-    Shows,
+    Informational,
 }
 
 /// Returns a fragment of each message, as written in the source, with the way it is tested.
 #[expect(clippy::too_many_lines, reason = "one table")]
-fn rows() -> Vec<(&'static str, Row)> {
-    use Row::{Shows, Test};
-    let members = || Test("ids_and_names_are_those_that_the_named_command_lists");
-    let keys = || Test("keys_are_those_that_the_named_commands_make_and_list");
-    let added = || Test("without_a_group_key_nobody_is_admitted_by_himself");
-    let recovered = || Test("a_lost_majority_is_recovered_by_one_command_and_grows_again");
-    let replaced =
-        || Test("a_joiner_that_waits_for_a_voter_that_is_down_replaces_it_by_the_command_of_the_message");
-    let judged = || Test("a_refusal_says_why_and_what_to_do");
-    let words = || Test("clusters_and_agents_of_which_nothing_is_known_are_listed_by_the_named_command");
+fn rows() -> Vec<(&'static str, MessageCoverage)> {
+    use MessageCoverage::{Informational, Test};
+    let members = || Test("suggested_command_lists_valid_ids_and_names");
+    let keys = || Test("suggested_commands_generate_and_list_keys");
+    let added = || Test("no_automatic_admission_without_gossip_key");
+    let recovered = || Test("one_command_recovers_lost_quorum_and_cluster_regrows");
+    let replaced = || Test("suggested_command_replaces_down_voter_with_waiting_server");
+    let judged = || Test("refusal_states_cause_and_fix");
+    let words = || Test("suggested_command_lists_known_clusters_and_agents");
     vec![
-        (
-            "run `chronik-agent config reload` to reload",
-            Test("a_file_that_is_wrong_anywhere_changes_nothing"),
-        ),
+        ("run `chronik-agent config reload` to reload", Test("invalid_config_file_changes_nothing")),
         ("--require-encryption needs --encrypt-key-file", keys()),
         ("{error}; `chronik-agent members` lists the ids", members()),
         ("a UUID as `chronik-agent members` prints it", members()),
@@ -51,53 +47,32 @@ fn rows() -> Vec<(&'static str, Row)> {
         ("invalid key id: write eight", keys()),
         ("line {0} is not a valid key: write", keys()),
         ("there is no key in it", keys()),
-        ("no node runs at {}", Test("a_first_founder_that_is_gone_before_its_start_is_left_out")),
-        ("report it with `chronik-agent bootstrap complete`", Test("an_operator_overrides_and_resets")),
+        ("no node runs at {}", Test("first_founder_lost_before_start_is_excluded")),
+        ("report it with `chronik-agent bootstrap complete`", Test("operator_can_override_and_reset")),
         ("no cluster is known here: bootstrap one first", words()),
         ("a UUID as `chronik-agent bootstrap` prints it", words()),
-        ("unknown command `{0}`", Test("a_command_that_there_is_not_is_found_in_the_list")),
-        (
-            "so it cannot report the voters",
-            Test("an_operators_word_on_the_voters_counts_against_all_that_was_reported_before"),
-        ),
+        ("unknown command `{0}`", Test("unknown_command_error_points_to_command_list")),
+        ("so it cannot report the voters", Test("operator_voter_list_supersedes_all_earlier_reports")),
         (
             "if that peer is gone or unrelated",
-            Test("a_newer_seed_prevents_a_bootstrap_until_it_is_declared_gone"),
+            Test("seed_with_newer_protocol_blocks_bootstrap_until_declared_gone"),
         ),
         ("so keeping it would leave none", words()),
         ("{0} is not a server or seed that counts", words()),
-        (
-            "so it is still counted until you declare",
-            Test("a_member_is_forgotten_by_the_commands_that_the_refusals_name"),
-        ),
-        (
-            "{0} is alive: stop its agent first",
-            Test("a_member_is_forgotten_by_the_commands_that_the_refusals_name"),
-        ),
-        (
-            "{0} is this agent, which is running",
-            Test("a_member_is_forgotten_by_the_commands_that_the_refusals_name"),
-        ),
+        ("so it is still counted until you declare", Test("suggested_commands_forget_member")),
+        ("{0} is alive: stop its agent first", Test("suggested_commands_forget_member")),
+        ("{0} is this agent, which is running", Test("suggested_commands_forget_member")),
         (
             "override with `chronik-agent bootstrap reset --cluster {id}`",
-            Test("an_override_that_a_founder_refuses_changes_nothing_and_is_taken_back"),
+            Test("refused_override_has_no_effect_and_can_be_cancelled"),
         ),
-        (
-            ", and then repeat the bootstrap with",
-            Test("an_endpoint_that_was_forgotten_is_agreed_on_by_the_command_that_exec_names"),
-        ),
+        (", and then repeat the bootstrap with", Test("command_suggested_by_exec_adds_missing_endpoint")),
         ("an older copy would undo bootstrap votes", Test("fault_ends_by_a_reset")),
-        (
-            "invalid JSON ({0})",
-            Test("a_certificate_is_verified_without_an_agent_and_proves_nothing_once_it_is_changed"),
-        ),
-        (
-            "the file has no `certificate`",
-            Test("a_certificate_is_verified_without_an_agent_and_proves_nothing_once_it_is_changed"),
-        ),
+        ("invalid JSON ({0})", Test("certificate_verifies_offline_and_detects_tampering")),
+        ("the file has no `certificate`", Test("certificate_verifies_offline_and_detects_tampering")),
         ("in which nodes had no keys", Test("old_record_ends_by_a_reset")),
         ("the key of this agent was copied", Test("key_was_copied_ends_by_a_reset")),
-        ("too many overrides are known", Test("overrides_without_end_are_refused_until_a_reset")),
+        ("too many overrides are known", Test("overrides_beyond_limit_are_refused_until_reset")),
         ("no cluster is established here: see", recovered()),
         ("is the leader, so quorum is not lost", recovered()),
         ("keep the most up-to-date server", recovered()),
@@ -117,23 +92,23 @@ fn rows() -> Vec<(&'static str, Row)> {
         ("no agent {0} is known here", judged()),
         ("is not in the cluster's member list: see", judged()),
         ("so it cannot be replaced: remove it with", judged()),
-        ("any change already started continues", Shows),
+        ("any change already started continues", Informational),
         (
             "\"run `chronik-agent bootstrap` and follow its advice\"",
             Test("voters_differ_ends_with_the_next_report"),
         ),
         ("the state file is unusable, so this agent", Test("fault_ends_by_a_reset")),
-        ("the local server is not a voter: see", Shows),
-        ("the local server is not a voter yet: see", Shows),
-        ("the local server has not reported any members yet", Shows),
-        ("is in this agent's cluster: see", Shows),
-        ("number {number} of `chronik-agent discovery`", Shows),
-        ("both claim this name: `chronik-agent bootstrap` says more", Shows),
-        ("compare `chronik-agent info` on both", Shows),
-        ("and give every agent --encrypt-key-file", Shows),
-        ("no quorum: `chronik-agent bootstrap` shows what it is waiting for", Shows),
-        ("`chronik-agent bootstrap` shows what to do", Shows),
-        ("the server does not respond: see", Shows),
+        ("the local server is not a voter: see", Informational),
+        ("the local server is not a voter yet: see", Informational),
+        ("the local server has not reported any members yet", Informational),
+        ("is in this agent's cluster: see", Informational),
+        ("number {number} of `chronik-agent discovery`", Informational),
+        ("both claim this name: `chronik-agent bootstrap` says more", Informational),
+        ("compare `chronik-agent info` on both", Informational),
+        ("and give every agent --encrypt-key-file", Informational),
+        ("no quorum: `chronik-agent bootstrap` shows what it is waiting for", Informational),
+        ("`chronik-agent bootstrap` shows what to do", Informational),
+        ("the server does not respond: see", Informational),
         (
             "remove it; if the majority is lost",
             Test("test_etcd_forms_one_cluster_from_files_variables_and_wrappers"),
@@ -142,30 +117,30 @@ fn rows() -> Vec<(&'static str, Row)> {
             "or take over an existing cluster with",
             Test("test_adopted_etcd_resumes_and_recovers_with_its_original_file"),
         ),
-        ("and fix what `chronik-agent voters` reports there", Shows),
+        ("and fix what `chronik-agent voters` reports there", Informational),
         ("stop it, move its data directory aside", Test("test_server_in_a_cluster_of_its_own")),
         ("it runs in single-node mode", Test("test_double_hang_and_unknown_replies")),
         (
             "the system account must list the agent's user",
-            Test("a_nats_that_does_not_know_its_agent_is_started_by_exec_instead"),
+            Test("manually_started_nats_is_fixed_by_starting_with_exec"),
         ),
         ("or report it with PUT /v1/server", Test("test_reverted_agent_asks_its_server_to_report")),
-        ("not done within {} s: check with", Shows),
+        ("not done within {} s: check with", Informational),
         (
             "run `chronik-agent voters replace {name}` on {host}",
             Test("every_agent_shows_a_lost_disk_and_the_same_fix"),
         ),
         ("`chronik-agent voters recover --keep {name} --i-will-lose-data`", recovered()),
         ("start a new one and run `chronik-agent voters replace {name}`", replaced()),
-        ("start it through `chronik-agent exec` on {name}", Test("the_tutorial_goes_as_it_says")),
+        ("start it through `chronik-agent exec` on {name}", Test("tutorial_output_matches_page")),
         (
             "`chronik-agent bootstrap resolve --keep {id}`",
             Test("status_names_both_clusters_of_a_split_brain"),
         ),
         ("`chronik-agent forget {first}`", Test("status_without_servers_reports_failed_members")),
-        ("`chronik-agent join {seed}` shows why", Shows),
-        ("so run `chronik-agent status` and follow its advice", Shows),
-        ("it is too old for this command", Shows),
+        ("`chronik-agent join {seed}` shows why", Informational),
+        ("so run `chronik-agent status` and follow its advice", Informational),
+        ("it is too old for this command", Informational),
     ]
 }
 
@@ -182,7 +157,7 @@ fn sources(folder: &Path, extension: &str, found: &mut Vec<(String, String)>) {
 }
 
 /// Returns the names of all Rust and conformance tests.
-pub(crate) fn tests() -> BTreeSet<String> {
+pub(crate) fn all_test_names() -> BTreeSet<String> {
     let (root, mut files) = (Path::new(env!("CARGO_MANIFEST_DIR")), Vec::new());
     ["src", "tests"].iter().for_each(|folder| sources(&root.join(folder), "rs", &mut files));
     let mut python = Vec::new();
@@ -209,7 +184,7 @@ pub(crate) fn names_a_command(line: &str) -> bool {
 
 /// Returns every source line that may hold a user-facing message, with its file's path. Skips `reason.rs`, whose
 /// messages have their own table.
-fn told() -> Vec<(String, String)> {
+fn message_lines() -> Vec<(String, String)> {
     let mut files = Vec::new();
     sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), "rs", &mut files);
     let is_told = |path: &String| !["/reason.rs", "/tests.rs"].iter().any(|end| path.ends_with(end));
@@ -223,7 +198,7 @@ fn told() -> Vec<(String, String)> {
 #[track_caller]
 pub(crate) fn check_rows(rows: &[(&str, Option<&str>)], is_meant: impl Fn(&str) -> bool) {
     let (mut used, mut missing) = (vec![false; rows.len()], Vec::new());
-    for (path, line) in told().iter().filter(|(_, line)| is_meant(line)) {
+    for (path, line) in message_lines().iter().filter(|(_, line)| is_meant(line)) {
         let found: Vec<usize> = (0..rows.len()).filter(|at| line.contains(rows[*at].0)).collect();
         found.iter().for_each(|at| used[*at] = true);
         if found.is_empty() {
@@ -231,7 +206,7 @@ pub(crate) fn check_rows(rows: &[(&str, Option<&str>)], is_meant: impl Fn(&str) 
         }
     }
     assert!(missing.is_empty(), "no row for:\n{}", missing.join("\n"));
-    let tests = tests();
+    let tests = all_test_names();
     for ((piece, test), used) in rows.iter().zip(used) {
         assert!(used, "nothing says any more: {piece}");
         assert!(test.is_none_or(|name| tests.contains(name)), "{piece}: no test {test:?}");
@@ -239,10 +214,10 @@ pub(crate) fn check_rows(rows: &[(&str, Option<&str>)], is_meant: impl Fn(&str) 
 }
 
 #[test]
-fn each_message_that_names_a_command_has_a_row_and_each_row_a_test() {
+fn every_message_naming_a_command_has_table_row_and_test() {
     let test = |(piece, row)| match row {
-        Row::Test(name) => (piece, Some(name)),
-        Row::Shows => (piece, None),
+        MessageCoverage::Test(name) => (piece, Some(name)),
+        MessageCoverage::Informational => (piece, None),
     };
     check_rows(&rows().into_iter().map(test).collect::<Vec<_>>(), names_a_command);
 }
@@ -258,61 +233,61 @@ fn command(message: &str) -> Vec<String> {
 
 /// Runs the command that a message names against an agent, and asserts that it succeeds.
 #[track_caller]
-fn carry_out(agent: &Agent, message: &str, more: &[&str]) -> Ended {
+fn run_suggested_command(agent: &AgentProcess, message: &str, more: &[&str]) -> CliOutput {
     let words = command(message);
-    let at = agent.at();
+    let at = agent.http_flag();
     let ended = run(words.iter().map(String::as_str).chain([at.as_str()]).chain(more.iter().copied()));
     assert_eq!(ended.code, 0, "{words:?}: {ended:?}");
     ended
 }
 
-fn delete(agent: &Agent, path: &str) -> (u16, String) {
+fn delete(agent: &AgentProcess, path: &str) -> (u16, String) {
     agent.send(&format!("DELETE {path} HTTP/1.1\r\nHost: localhost\r\n"), "").problem()
 }
 
 #[test]
-fn a_command_that_there_is_not_is_found_in_the_list() {
+fn unknown_command_error_points_to_command_list() {
     let ended = run(["man", "forgets"]);
     assert_eq!(ended.code, 64);
-    let listed = run(command(&ended.error)).out;
+    let listed = run(command(&ended.stderr)).stdout;
     assert!(listed.lines().any(|line| line.trim().starts_with("forget ")), "{listed}");
     assert_eq!(run(["man", "forget"]).code, 0);
 }
 
-const NOBODY: &str = "00000000-0000-0000-0000-000000000009";
+const UNKNOWN_NODE_ID: &str = "00000000-0000-0000-0000-000000000009";
 
 #[test]
-fn ids_and_names_are_those_that_the_named_command_lists() {
-    let agent = Agent::start(&["--bootstrap-expect", "1"]);
+fn suggested_command_lists_valid_ids_and_names() {
+    let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);
     let me = agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
     let lists = |message: &str| {
-        let listed = carry_out(&agent, message, &["--format", "json"]).out;
+        let listed = run_suggested_command(&agent, message, &["--format", "json"]).stdout;
         assert!(listed.contains(&me), "{listed}");
     };
     let (status, detail) = delete(&agent, "/v1/members/box");
     assert_eq!(status, 400);
     lists(&detail);
-    let (status, detail) = delete(&agent, &format!("/v1/members/{NOBODY}"));
+    let (status, detail) = delete(&agent, &format!("/v1/members/{UNKNOWN_NODE_ID}"));
     assert_eq!(status, 404);
     lists(&detail);
     let (status, detail) = agent.post("/v1/bootstrap/override", "{}").problem();
     assert_eq!(status, 400);
     lists(&detail);
-    let ended = run(["forget", "nobody", "--yes", &agent.at()]);
+    let ended = run(["forget", "nobody", "--yes", &agent.http_flag()]);
     assert_eq!(ended.code, 1);
-    lists(&ended.error);
-    let ended = run(["bootstrap", "adopt", "--voter", NOBODY, "--yes", &agent.at()]);
+    lists(&ended.stderr);
+    let ended = run(["bootstrap", "adopt", "--voter", UNKNOWN_NODE_ID, "--yes", &agent.http_flag()]);
     assert_eq!(ended.code, 1);
-    lists(&ended.error);
-    let ended = run(["bootstrap", "override", "--founders", NOBODY, "--yes", &agent.at()]);
+    lists(&ended.stderr);
+    let ended = run(["bootstrap", "override", "--founders", UNKNOWN_NODE_ID, "--yes", &agent.http_flag()]);
     assert_eq!(ended.code, 1);
-    lists(&ended.error);
-    assert_eq!(run(["bootstrap", "override", "--founders", &me, "--yes", &agent.at()]).code, 0);
+    lists(&ended.stderr);
+    assert_eq!(run(["bootstrap", "override", "--founders", &me, "--yes", &agent.http_flag()]).code, 0);
 }
 
 #[test]
-fn keys_are_those_that_the_named_commands_make_and_list() {
-    let dir = Dir::new();
+fn suggested_commands_generate_and_list_keys() {
+    let dir = TestDir::new();
     let check = |flags: &[&str]| {
         let apart =
             ["--check", "--state-dir", "/nonexistent", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0"];
@@ -320,23 +295,23 @@ fn keys_are_those_that_the_named_commands_make_and_list() {
     };
     let needs = check(&["--require-encryption"]);
     assert_eq!(needs.code, 64, "{needs:?}");
-    let made = run(command(&needs.error));
+    let made = run(command(&needs.stderr));
     assert_eq!(made.code, 0);
     for (text, problem) in [("", "there is no key in it"), ("x\n", "line 1 is not a valid key")] {
-        let ended = check(&["--encrypt-key-file", &dir.private("wrong", text)]);
-        assert!(ended.code == 64 && ended.error.contains(problem), "{ended:?}");
-        let again = dir.private("right", &run(command(&ended.error)).out);
+        let ended = check(&["--encrypt-key-file", &dir.private_file("wrong", text)]);
+        assert!(ended.code == 64 && ended.stderr.contains(problem), "{ended:?}");
+        let again = dir.private_file("right", &run(command(&ended.stderr)).stdout);
         assert_eq!(check(&["--encrypt-key-file", &again, "--require-encryption"]).code, 0);
     }
-    let agent = Agent::start(&["--encrypt-key-file", &dir.private("key", &made.out)]);
+    let agent = AgentProcess::start(&["--encrypt-key-file", &dir.private_file("key", &made.stdout)]);
     let (status, detail) = agent.post("/v1/keys/install", "{}").problem();
     assert_eq!(status, 400);
-    let key = run(command(&detail)).out;
+    let key = run(command(&detail)).stdout;
     assert_eq!(agent.post("/v1/keys/install", &json!({"key": key.trim()}).to_string()).status(), 200);
     for body in ["{}", r#"{"id":"x"}"#] {
         let (status, detail) = agent.post("/v1/keys/use", body).problem();
         assert_eq!(status, 400);
-        let listed = carry_out(&agent, &detail, &[]).out;
+        let listed = run_suggested_command(&agent, &detail, &[]).stdout;
         let is_id = |word: &&str| word.len() == 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
         let words = listed.split(|byte: char| !byte.is_ascii_alphanumeric());
         let id = words.map(str::trim).find(is_id).unwrap_or_else(|| panic!("no id in {listed}"));
@@ -345,92 +320,109 @@ fn keys_are_those_that_the_named_commands_make_and_list() {
 }
 
 #[test]
-fn clusters_and_agents_of_which_nothing_is_known_are_listed_by_the_named_command() {
-    let agent = Agent::start(&["--join-only"]);
-    let ended = run(["bootstrap", "complete", &agent.at()]);
+fn suggested_command_lists_known_clusters_and_agents() {
+    let agent = AgentProcess::start(&["--join-only"]);
+    let ended = run(["bootstrap", "complete", &agent.http_flag()]);
     assert_eq!(ended.code, 1);
-    assert!(carry_out(&agent, &ended.error, &[]).out.contains("join_only"), "it says why there is none");
-    let ended = run(["bootstrap", "resolve", "--keep", "x", "--yes", &agent.at()]);
+    assert!(
+        run_suggested_command(&agent, &ended.stderr, &[]).stdout.contains("join_only"),
+        "it says why there is none"
+    );
+    let ended = run(["bootstrap", "resolve", "--keep", "x", "--yes", &agent.http_flag()]);
     assert_ne!(ended.code, 0);
-    carry_out(&agent, &ended.error, &[]);
-    for words in [["resolve", "--keep", NOBODY], ["vouch", "--gone", NOBODY]] {
-        let ended = run([&["bootstrap"][..], &words, &["--yes", &agent.at()]].concat());
+    run_suggested_command(&agent, &ended.stderr, &[]);
+    for words in [["resolve", "--keep", UNKNOWN_NODE_ID], ["vouch", "--gone", UNKNOWN_NODE_ID]] {
+        let ended = run([&["bootstrap"][..], &words, &["--yes", &agent.http_flag()]].concat());
         assert_eq!(ended.code, 1);
-        carry_out(&agent, &ended.error, &[]);
+        run_suggested_command(&agent, &ended.stderr, &[]);
     }
 }
 
 #[test]
-fn a_member_is_forgotten_by_the_commands_that_the_refusals_name() {
+fn suggested_commands_forget_member() {
     let (addrs, seeds) = addrs(2);
     let flags = ["--join", &seeds, "--profile", "local", "--bootstrap-expect", "3"];
     let [a, mut b] = std::array::from_fn(|n| start(["a", "b"][n], &addrs[n], &flags));
-    within(Duration::from_secs(10), || all_say([&a, &b], &[("a", "alive"), ("b", "alive")]));
-    let own = run(["forget", "b", "--yes", &b.at()]);
-    assert!(own.code == 1 && own.error.contains("is this agent"), "{own:?}");
-    let refused = run(["forget", "b", "--yes", &a.at()]);
+    poll_until(Duration::from_secs(10), || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
+    let own = run(["forget", "b", "--yes", &b.http_flag()]);
+    assert!(own.code == 1 && own.stderr.contains("is this agent"), "{own:?}");
+    let refused = run(["forget", "b", "--yes", &a.http_flag()]);
     assert_eq!(refused.code, 1);
-    assert_eq!(command(&own.error), command(&refused.error));
-    carry_out(&b, &refused.error, &[]);
-    assert_eq!(b.wait_for_end(), 0);
-    within(Duration::from_secs(10), || all_say([&a], &[("a", "alive"), ("b", "left")]));
-    assert_eq!(run(["forget", "b", "--yes", &a.at()]).code, 0);
+    assert_eq!(command(&own.stderr), command(&refused.stderr));
+    run_suggested_command(&b, &refused.stderr, &[]);
+    assert_eq!(b.wait_for_exit(), 0);
+    poll_until(Duration::from_secs(10), || all_list_members([&a], &[("a", "alive"), ("b", "left")]));
+    assert_eq!(run(["forget", "b", "--yes", &a.http_flag()]).code, 0);
     b.restart();
-    within(Duration::from_secs(10), || all_say([&a, &b], &[("a", "alive"), ("b", "alive")]));
+    poll_until(Duration::from_secs(10), || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
     b.kill();
-    within(Duration::from_secs(30), || all_say([&a], &[("a", "alive"), ("b", "failed")]));
-    let forgotten = run(["forget", "b", "--yes", &a.at()]);
-    assert!(forgotten.code == 0 && forgotten.error.contains("It may have voted"), "{forgotten:?}");
-    carry_out(&a, forgotten.error.split("It may").last().unwrap(), &["--yes"]);
+    poll_until(Duration::from_secs(30), || all_list_members([&a], &[("a", "alive"), ("b", "failed")]));
+    let forgotten = run(["forget", "b", "--yes", &a.http_flag()]);
+    assert!(forgotten.code == 0 && forgotten.stderr.contains("It may have voted"), "{forgotten:?}");
+    run_suggested_command(&a, forgotten.stderr.split("It may").last().unwrap(), &["--yes"]);
 }
 
 /// The server cannot be initialised without the endpoint, and the initial configuration keeps the endpoints agreed at
 /// bootstrap, so adding one needs an override.
 #[test]
-fn an_endpoint_that_was_forgotten_is_agreed_on_by_the_command_that_exec_names() {
-    let dir = std::rc::Rc::new(Dir::new());
+fn command_suggested_by_exec_adds_missing_endpoint() {
+    let dir = std::rc::Rc::new(TestDir::new());
     let flags = ["--bind", "127.0.0.1:0", "--node-name", "box", "--bootstrap-expect", "1"];
-    let agent = Agent::launch(dir.clone(), &flags);
+    let agent = AgentProcess::launch(dir.clone(), &flags);
     let met = |answer: &Value| answer["decision"] == "bootstrap";
-    wait_until(&agent, LOOK, met);
+    wait_until(&agent, PEEK_DECISION_PATH, met);
     let data = dir.0.join("data").display().to_string();
-    let exec = |agent: &Agent| {
-        let at = agent.at();
+    let exec = |agent: &AgentProcess| {
+        let at = agent.http_flag();
         let args = ["exec", &at, "--template", "etcd", "--timeout", "30s", "--attest", &data, "--", "echo"];
-        Ended::from(program().args(args).output().unwrap())
+        CliOutput::from(agent_command().args(args).output().unwrap())
     };
     let failed = exec(&agent);
     assert_eq!(failed.code, 1);
     drop(agent);
-    let agent = Agent::launch(dir.clone(), &[&flags[..], &["--endpoint", "etcd-peer=:2380"]].concat());
-    wait_until(&agent, LOOK, |answer| !answer["cluster_id"].is_null());
-    carry_out(&agent, failed.error.rsplit("repeat the bootstrap with").next().unwrap(), &["--yes"]);
+    let agent = AgentProcess::launch(dir.clone(), &[&flags[..], &["--endpoint", "etcd-peer=:2380"]].concat());
+    wait_until(&agent, PEEK_DECISION_PATH, |answer| !answer["cluster_id"].is_null());
+    run_suggested_command(
+        &agent,
+        failed.stderr.rsplit("repeat the bootstrap with").next().unwrap(),
+        &["--yes"],
+    );
     let filled = exec(&agent);
     assert!(
-        filled.code == 0 && filled.out.contains("--initial-cluster=box=http://127.0.0.1:2380"),
+        filled.code == 0 && filled.stdout.contains("--initial-cluster=box=http://127.0.0.1:2380"),
         "{filled:?}"
     );
 }
 
 #[test]
-fn a_voter_without_a_number_is_told_until_it_has_one() {
-    let places = places(2);
+fn voter_without_ordinal_is_reported_until_it_has_one() {
+    let places = agent_slots(2);
     let first = places[0].start(&["--bootstrap-expect", "1"]);
-    wait_until(&first, LOOK, |answer| answer["decision"] == "bootstrap");
+    wait_until(&first, PEEK_DECISION_PATH, |answer| answer["decision"] == "bootstrap");
     let second = places[1].start(&["--join-only", "--join", &places[0].gossip]);
     wait_until(&first, "/v1/members", |answer| answer["members"].as_array().map(Vec::len) == Some(2));
     let id = second.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
     let report = |index: &str, voter: &str| {
-        run(["bootstrap", "complete", "--config-index", index, "--voter", "1", "--voter", voter, &first.at()])
+        run([
+            "bootstrap",
+            "complete",
+            "--config-index",
+            index,
+            "--voter",
+            "1",
+            "--voter",
+            voter,
+            &first.http_flag(),
+        ])
     };
     let apart = "raft=10.0.0.9:5001";
     let told = report("1", &id);
-    assert!(told.code == 0 && told.error.starts_with("voter node-2 has no number: "), "{told:?}");
-    assert!(told.error.contains("set it with --voter N=ID, and list all other voters too"), "{told:?}");
+    assert!(told.code == 0 && told.stderr.starts_with("voter node-2 has no number: "), "{told:?}");
+    assert!(told.stderr.contains("set it with --voter N=ID, and list all other voters too"), "{told:?}");
     let told = report("2", &format!("2={id}"));
-    assert_eq!((told.code, told.error.as_str()), (0, ""));
+    assert_eq!((told.code, told.stderr.as_str()), (0, ""));
     let told = report("3", apart);
-    assert!(told.code == 0 && told.error.starts_with(&format!("voter {apart} has no number: ")), "{told:?}");
+    assert!(told.code == 0 && told.stderr.starts_with(&format!("voter {apart} has no number: ")), "{told:?}");
     let told = report("4", &format!("3={apart}"));
-    assert_eq!((told.code, told.error.as_str()), (0, ""));
+    assert_eq!((told.code, told.stderr.as_str()), (0, ""));
 }

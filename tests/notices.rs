@@ -11,23 +11,23 @@ use std::{
 use serde_json::Value;
 
 use crate::{
-    awaiting::within,
-    founding_api::{established, places},
-    running::{Agent, Dir, program},
+    awaiting::poll_until,
+    founding_api::{agent_slots, establish_cluster},
+    running::{AgentProcess, TestDir, agent_command},
 };
 
-const BOUND: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The lines of an agent's log with this event.
-fn lines(agent: &Agent, event: &str) -> Vec<String> {
+fn lines(agent: &AgentProcess, event: &str) -> Vec<String> {
     let mark = format!(" event=\"{event}\"");
     agent.log().lines().filter(|line| line.contains(&mark)).map(str::to_owned).collect()
 }
 
 /// Waits for a log line with this event, asserts that there is only one, and returns it.
 #[track_caller]
-fn line(agent: &Agent, event: &str) -> String {
-    let (lines, _) = within(BOUND, || match lines(agent, event) {
+fn line(agent: &AgentProcess, event: &str) -> String {
+    let (lines, _) = poll_until(TIMEOUT, || match lines(agent, event) {
         lines if lines.is_empty() => Err(format!("no {event}:\n{}", agent.log())),
         lines => Ok(lines),
     });
@@ -47,25 +47,25 @@ fn hosts(line: &str) -> Vec<&str> {
 }
 
 #[test]
-fn a_lost_majority_is_one_line_and_ends_by_what_it_says() {
-    let places = places(3);
-    let (mut agents, _) = established(&places);
+fn quorum_loss_is_logged_once_and_suggested_fix_works() {
+    let places = agent_slots(3);
+    let (mut agents, _) = establish_cluster(&places);
     let (watcher, others) = agents.split_first_mut().unwrap();
     others[0].kill();
     let missing = line(watcher, "voter-failed");
     assert!(missing.contains(" WARN ") && missing.contains("voter unavailable: node-2; 2 of 3"), "{missing}");
     assert_eq!(hosts(&missing), ["node-2"]);
     others[0].restart();
-    within(BOUND, || {
+    poll_until(TIMEOUT, || {
         let quorum = watcher.get("/v1/quorum").json();
         (quorum["voters_alive"] == 3).then_some(()).ok_or_else(|| quorum.to_string())
     });
-    others.iter_mut().for_each(Agent::kill);
+    others.iter_mut().for_each(AgentProcess::kill);
     let lost = line(watcher, "quorum-lost");
     // An agent that cannot reach any peer cannot tell whether they have failed or it is cut off.
-    let said =
+    let message =
         ["quorum is lost without node-2, node-3: 1 of 3", "this agent has no contact with node-2, node-3"];
-    assert!(lost.contains("ERROR") && said.iter().any(|said| lost.contains(said)), "{lost}");
+    assert!(lost.contains("ERROR") && message.iter().any(|message| lost.contains(message)), "{lost}");
     assert!(lost.contains(" since=\"20") && lost.contains(" voters=3 voters_alive=1"), "{lost}");
     assert!(lines(watcher, "member-failed").len() <= 1, "no line a member: {}", watcher.log());
     for host in hosts(&lost) {
@@ -76,10 +76,10 @@ fn a_lost_majority_is_one_line_and_ends_by_what_it_says() {
 }
 
 #[test]
-fn json_has_names_that_stay_and_numbers_as_numbers() {
-    let mut agent = Agent::start(&["--log-format", "json", "--http", "127.0.0.1:0"]);
+fn json_log_has_stable_field_names_and_numeric_values() {
+    let mut agent = AgentProcess::start(&["--log-format", "json", "--http", "127.0.0.1:0"]);
     agent.signal("TERM");
-    assert_eq!(agent.wait_for_end(), 0);
+    assert_eq!(agent.wait_for_exit(), 0);
     let log = agent.log();
     let lines: Vec<Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let started = lines.iter().find(|line| line["message"] == "started").unwrap();
@@ -90,12 +90,12 @@ fn json_has_names_that_stay_and_numbers_as_numbers() {
 }
 
 #[test]
-fn commands_are_given_each_event_of_their_kind_and_end_with_the_agent() {
-    let dir = Dir::new();
+fn event_hooks_receive_matching_events_and_exit_with_agent() {
+    let dir = TestDir::new();
     let [events, pid] = ["events", "pid"].map(|name| dir.0.join(name));
     let keeps = format!("decision=cat >> {}", events.display());
     let hangs = format!("decision=echo $$ > {}; sleep 1000", pid.display());
-    let mut agent = Agent::start(
+    let mut agent = AgentProcess::start(
         &[
             ["--bootstrap-expect", "1", "--on", &keeps, "--on", &hangs],
             [
@@ -109,7 +109,7 @@ fn commands_are_given_each_event_of_their_kind_and_end_with_the_agent() {
         ]
         .concat(),
     );
-    let (event, _) = within(BOUND, || {
+    let (event, _) = poll_until(TIMEOUT, || {
         let text = fs::read_to_string(&events).unwrap_or_default();
         let first = text.lines().next().ok_or("no event")?;
         serde_json::from_str::<Value>(first).map_err(|error| error.to_string())
@@ -120,11 +120,11 @@ fn commands_are_given_each_event_of_their_kind_and_end_with_the_agent() {
         "{event}"
     );
     let failed = "the command of --on decision=echo … failed: exit status: 3: no such pager";
-    within(BOUND, || if agent.log().contains(failed) { Ok(()) } else { Err(agent.log()) });
+    poll_until(TIMEOUT, || if agent.log().contains(failed) { Ok(()) } else { Err(agent.log()) });
 
     // When piped, each event is one line of JSON.
-    let mut monitor = program();
-    monitor.args(["monitor", "--since", "1h", &agent.at()]).stdout(Stdio::piped());
+    let mut monitor = agent_command();
+    monitor.args(["monitor", "--since", "1h", &agent.http_flag()]).stdout(Stdio::piped());
     let mut monitor = monitor.spawn().unwrap();
     let mut line = String::new();
     BufReader::new(monitor.stdout.take().unwrap()).read_line(&mut line).unwrap();
@@ -134,7 +134,7 @@ fn commands_are_given_each_event_of_their_kind_and_end_with_the_agent() {
 
     let pid = fs::read_to_string(&pid).unwrap();
     agent.signal("TERM");
-    assert_eq!(agent.wait_for_end(), 0);
+    assert_eq!(agent.wait_for_exit(), 0);
     let place = Path::new("/proc").join(pid.trim());
-    within(BOUND, || if place.exists() { Err("it still runs".to_owned()) } else { Ok(()) });
+    poll_until(TIMEOUT, || if place.exists() { Err("it still runs".to_owned()) } else { Ok(()) });
 }

@@ -33,11 +33,11 @@ const MISSING: [(&str, &str); 9] = [
 ];
 
 #[test]
-fn the_commands_work_against_an_agent_of_the_first_release() {
+fn commands_work_against_first_release_agent() {
     let agent = start_alone(&[]);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = format!("--http={}", listener.local_addr().unwrap());
-    let upstream = agent.at().trim_start_matches("--http=").to_owned();
+    let upstream = agent.http_flag().trim_start_matches("--http=").to_owned();
     // It ends with the test's process.
     thread::spawn(move || {
         listener.incoming().map_while(Result::ok).for_each(|stream| serve(stream, &upstream))
@@ -45,7 +45,7 @@ fn the_commands_work_against_an_agent_of_the_first_release() {
     let succeeds = |command: &[&str], more: &[&str]| {
         let ended = run([command, &[&at], more].concat());
         assert_eq!(ended.code, 0, "{command:?}: {ended:?}");
-        ended.out
+        ended.stdout
     };
     let id = agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
     succeeds(&["bootstrap", "override"], &["--yes", "--founders", &id]);

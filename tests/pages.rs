@@ -8,9 +8,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use chronik_agent::{bootstrap::Reason, choice::Choice as _, notice::NOTICES};
+use chronik_agent::{bootstrap::Reason, choice::StringEnum as _, notice::NOTICES};
 
-use crate::running::Agent;
+use crate::running::AgentProcess;
 
 /// Asserts that a page has the expected content. With `UPDATE_PAGES` set, writes it first.
 pub(crate) fn check(page: &str, expected: &str) {
@@ -23,7 +23,7 @@ pub(crate) fn check(page: &str, expected: &str) {
 }
 
 #[test]
-fn the_page_of_reasons_is_the_table_of_reasons() {
+fn reasons_page_matches_reason_table() {
     let mut page = "# Why a server waits\n\n\
         Each reason in `GET /v1/bootstrap` has a machine-readable code and a message that ends with the suggested fix. Names in\n\
         braces are placeholders. This page is generated from the table in `src/core/bootstrap/reason.rs`.\n\n\
@@ -79,7 +79,7 @@ fn logged(folder: &Path, found: &mut BTreeSet<(&'static str, String)>) {
 }
 
 #[test]
-fn the_page_of_the_log_has_every_line_that_asks_for_an_action() {
+fn log_page_lists_every_actionable_message() {
     let mut page = "# Log messages that need action\n\n\
         Names in braces are placeholders. Nodes are named as in `chronik-agent members`. The `since` field of a log line is the\n\
         time at which the condition began. This page is generated from the table in `src/notice.rs` and the logging calls in the source.\n\n\
@@ -106,14 +106,14 @@ fn the_page_of_the_log_has_every_line_that_asks_for_an_action() {
 }
 
 #[test]
-fn the_page_of_metrics_is_what_an_agent_shows() {
+fn metrics_page_matches_agent_output() {
     let mut page = "# Metrics\n\n\
         Each agent serves these metrics at `GET /metrics`, in Prometheus format. Alert rules are in\n\
         [`deploy/prometheus`](../../deploy/prometheus/alerts.yaml), and a dashboard is in\n\
         [`deploy/grafana`](../../deploy/grafana/chronik-agent.json). This page is generated from an agent's output.\n\n\
         | metric | type | description |\n|---|---|---|\n"
         .to_owned();
-    let shown = Agent::start(&[]).get("/metrics").body;
+    let shown = AgentProcess::start(&[]).get("/metrics").body;
     let mut help = "";
     for line in shown.lines() {
         if let Some((_, text)) = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' ')) {
@@ -162,7 +162,7 @@ fn headings(page: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn documentation_links_resolve() {
     let mut broken = vec![];
     for path in pages() {
         let page = fs::read_to_string(&path).unwrap();
@@ -180,7 +180,7 @@ fn links_lead_somewhere() {
 }
 
 #[test]
-fn the_book_has_every_page() {
+fn book_summary_lists_every_page() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
     let summary = fs::read_to_string(docs.join("SUMMARY.md")).unwrap();
     let listed: BTreeSet<_> = links(&summary).map(|link| docs.join(link)).collect();

@@ -30,7 +30,7 @@ mod zookeeper;
 
 /// Asserts that each of these commands is installed; each is named with the Debian package that has it.
 #[track_caller]
-fn need(commands: &[(&str, &str)]) {
+fn require_commands(commands: &[(&str, &str)]) {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let is_there = |command: &str| std::env::split_paths(&path).any(|place| place.join(command).exists());
     let missing = commands.iter().filter(|(command, _)| !is_there(command));
@@ -45,7 +45,7 @@ fn need(commands: &[(&str, &str)]) {
 
 /// Asserts that root runs the test: only root may mount, and trace other processes.
 #[track_caller]
-fn need_root() {
+fn require_root() {
     let is_root = rustix::process::geteuid().is_root();
     assert!(
         is_root,

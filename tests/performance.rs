@@ -5,7 +5,7 @@ mod page;
 
 use std::{fs, path::Path};
 
-use crate::running::Dir;
+use crate::running::TestDir;
 
 #[test]
 fn page_matches_raw_results() {
@@ -15,7 +15,7 @@ fn page_matches_raw_results() {
 
 #[test]
 fn invalid_raw_result_is_reported_with_file_and_line() {
-    let dir = Dir::new();
+    let dir = TestDir::new();
     let raw = dir.0.join("docs/performance");
     fs::create_dir_all(&raw).unwrap();
     fs::write(raw.join("provenance.txt"), "").unwrap();

@@ -9,7 +9,7 @@ use std::{
 use chronik_agent::wire::{self, Kind};
 
 use crate::{
-    founding_api::{LOOK, places, seeds, wait_until},
+    founding_api::{PEEK_DECISION_PATH, agent_slots, seeds, wait_until},
     running::run,
     siege::envelope::framed,
 };
@@ -28,24 +28,25 @@ fn serve_newer(listener: &TcpListener) {
 }
 
 #[test]
-fn a_newer_seed_prevents_a_bootstrap_until_it_is_declared_gone() {
-    let places = places(4);
+fn seed_with_newer_protocol_blocks_bootstrap_until_declared_gone() {
+    let places = agent_slots(4);
     let newer = &places[3].gossip;
     let listener = TcpListener::bind(newer).unwrap();
     thread::spawn(move || serve_newer(&listener));
     let agents: Vec<_> = places[..3].iter().map(|place| place.start_server(&seeds(&places))).collect();
     let expected = format!("incompatible agent at {newer} (newer protocol version)");
     for agent in &agents {
-        let answer = wait_until(agent, LOOK, |answer| answer["reasons"][0]["code"] == "not_admitted");
+        let answer =
+            wait_until(agent, PEEK_DECISION_PATH, |answer| answer["reasons"][0]["code"] == "not_admitted");
         let reason = answer["reasons"][0].to_string();
         assert!(reason.contains(&expected) && reason.contains("upgrade this agent"), "{reason}");
     }
     for agent in &agents {
-        let ended = run(["bootstrap", "vouch", "--gone", newer, "--yes", &agent.at()]);
+        let ended = run(["bootstrap", "vouch", "--gone", newer, "--yes", &agent.http_flag()]);
         assert_eq!(ended.code, 0, "{ended:?}");
     }
     for agent in &agents {
-        wait_until(agent, LOOK, |answer| answer["cluster_id"].is_string());
+        wait_until(agent, PEEK_DECISION_PATH, |answer| answer["cluster_id"].is_string());
         assert_eq!(agent.log().matches("cannot gossip with an incompatible agent").count(), 1);
         let members = agent.get("/v1/members").json();
         let versions: Vec<_> =

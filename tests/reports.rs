@@ -12,14 +12,14 @@ use std::{
 use socket2::SockRef;
 
 use crate::{
-    awaiting::within,
-    cluster::{addrs, all_say, ever_said, loopback, start, statuses},
-    running::{Agent, Dir, run},
+    awaiting::poll_until,
+    cluster::{addrs, all_list_members, ever_logged_status, loopback, start, statuses},
+    running::{AgentProcess, TestDir, run},
 };
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// TCP segment size that fits every path: the minimum IPv6 MTU minus the headers.
-const SEGMENT: u32 = 1_220;
+const SAFE_SEGMENT_SIZE: u32 = 1_220;
 
 fn gossip_port(addr: &str) -> SocketAddr {
     format!("{addr}:7946").parse().unwrap()
@@ -28,14 +28,14 @@ fn gossip_port(addr: &str) -> SocketAddr {
 /// Reported in <https://github.com/netbirdio/netbird/issues/3800>: a tunnel drops large packets, so connections open
 /// but carry no data.
 #[test]
-fn streams_pass_where_large_packets_are_lost() {
+fn tcp_works_where_large_packets_are_dropped() {
     let (here, seed) = (loopback().to_string(), TcpListener::bind((loopback(), 7946)).unwrap());
     let agent = start("n", &here, &["--join", &seed.local_addr().unwrap().to_string()]);
     let (asked, _) = seed.accept().unwrap();
     let asking = TcpStream::connect(gossip_port(&here)).unwrap();
     for (stream, what) in [(asked, "one that it opens"), (asking, "one that it accepts")] {
         let segment = SockRef::from(&stream).tcp_mss().unwrap();
-        assert!(segment <= SEGMENT, "{what}: {segment}");
+        assert!(segment <= SAFE_SEGMENT_SIZE, "{what}: {segment}");
     }
     drop(agent);
 }
@@ -43,10 +43,10 @@ fn streams_pass_where_large_packets_are_lost() {
 /// Reported in <https://github.com/hashicorp/consul/issues/2642>: an agent bound to loopback logs `sendto: invalid
 /// argument` indefinitely.
 #[test]
-fn an_agent_that_can_reach_nobody_from_its_address_says_so() {
+fn unroutable_bind_address_is_diagnosed() {
     // TEST-NET-1: this host has no address in it.
     let agent = start("n", &loopback().to_string(), &["--join", "192.0.2.7"]);
-    within(PATIENCE, || {
+    poll_until(TIMEOUT, || {
         let log = agent.log();
         let says = log.contains("other hosts cannot be reached from the --bind address");
         says.then_some(()).ok_or(log)
@@ -56,10 +56,10 @@ fn an_agent_that_can_reach_nobody_from_its_address_says_so() {
 /// Reported in <https://github.com/kubernetes/kubernetes/issues/28317>: secrets are mounted world-readable, and `chmod`
 /// cannot change that.
 #[test]
-fn a_secret_as_kubernetes_mounts_it_is_read_or_refused_with_what_to_set() {
-    let dir = Dir::new();
+fn kubernetes_secret_mount_is_read_or_rejected_with_fix() {
+    let dir = TestDir::new();
     fs::create_dir(dir.0.join("..2026")).unwrap();
-    let file = dir.file("..2026/key", &run(["keygen"]).out);
+    let file = dir.file("..2026/key", &run(["keygen"]).stdout);
     symlink("..2026", dir.0.join("..data")).unwrap();
     symlink("..data/key", dir.0.join("key")).unwrap();
     let key = dir.0.join("key").display().to_string();
@@ -68,15 +68,15 @@ fn a_secret_as_kubernetes_mounts_it_is_read_or_refused_with_what_to_set() {
         run(["--check", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0", "--encrypt-key-file", &key])
     };
     let refused = check(0o644);
-    assert!(refused.code == 64 && refused.error.contains("`defaultMode: 0400`"), "{refused:?}");
+    assert!(refused.code == 64 && refused.stderr.contains("`defaultMode: 0400`"), "{refused:?}");
     assert_eq!(check(0o440).code, 0);
 }
 
 /// Reported in <https://github.com/nulab/backlog-mcp-server/issues/214>: the `Host` check rejects load balancer health
 /// checks.
 #[test]
-fn a_health_check_may_name_any_host() {
-    let agent = Agent::start(&[]);
+fn health_check_accepts_any_host_header() {
+    let agent = AgentProcess::start(&[]);
     let ask =
         |path: &str| agent.send(&format!("GET {path} HTTP/1.1\r\nHost: lb-17.elb.example\r\n"), "").status();
     assert_eq!(["/livez", "/readyz", "/v1/self", "/metrics"].map(ask), [200, 200, 421, 421]);
@@ -84,7 +84,7 @@ fn a_health_check_may_name_any_host() {
 
 /// Reported in <https://github.com/hashicorp/consul/issues/2113>: a rebuilt host cannot reuse its name for three days.
 #[test]
-fn a_host_that_is_built_anew_has_its_name_at_once() {
+fn rebuilt_host_reuses_its_name_immediately() {
     let (addrs, seeds) = addrs(2);
     let flags = ["--join", &seeds, "--profile", "local"];
     let here = start("here", &addrs[0], &flags);
@@ -94,39 +94,41 @@ fn a_host_that_is_built_anew_has_its_name_at_once() {
         let webs = members["members"].as_array().unwrap().iter().filter(|member| member["name"] == "web");
         webs.map(|member| (text(&member["status"]), text(&member["id"]))).collect()
     };
-    let count = |status: &str| ids().iter().filter(|(said, _)| said == status).count();
+    let count = |status: &str| ids().iter().filter(|(message, _)| message == status).count();
     for before in 0..2 {
         let web = start("web", &addrs[1], &flags);
-        within(PATIENCE, || (count("alive") == 1).then_some(()).ok_or_else(|| format!("{:?}", ids())));
+        poll_until(TIMEOUT, || (count("alive") == 1).then_some(()).ok_or_else(|| format!("{:?}", ids())));
         drop(web);
-        within(PATIENCE, || (count("failed") > before).then_some(()).ok_or_else(|| format!("{:?}", ids())));
+        poll_until(TIMEOUT, || {
+            (count("failed") > before).then_some(()).ok_or_else(|| format!("{:?}", ids()))
+        });
     }
     let _web = start("web", &addrs[1], &flags);
-    within(PATIENCE, || (count("alive") == 1).then_some(()).ok_or_else(|| format!("{:?}", ids())));
+    poll_until(TIMEOUT, || (count("alive") == 1).then_some(()).ok_or_else(|| format!("{:?}", ids())));
     let alive = ids().into_iter().find(|(status, _)| status == "alive").unwrap().1;
     let rtt = here.get("/v1/rtt?to=web");
     assert_eq!((rtt.status(), rtt.json()["to"]["id"].as_str()), (200, Some(alive.as_str())));
-    let forgotten = run(["forget", "web", "--yes", &here.at()]);
-    assert_eq!((forgotten.code, forgotten.out.lines().count()), (0, 2), "{forgotten:?}");
-    within(PATIENCE, || (ids().len() == 1).then_some(()).ok_or_else(|| format!("{:?}", ids())));
+    let forgotten = run(["forget", "web", "--yes", &here.http_flag()]);
+    assert_eq!((forgotten.code, forgotten.stdout.lines().count()), (0, 2), "{forgotten:?}");
+    poll_until(TIMEOUT, || (ids().len() == 1).then_some(()).ok_or_else(|| format!("{:?}", ids())));
     assert_eq!(ids(), [("alive".to_owned(), alive)]);
 }
 
 /// Reported in <https://github.com/kubernetes/kubernetes/issues/5128>: etcd exits at boot because its address is not
 /// assigned yet.
 #[test]
-fn an_address_that_is_not_there_yet_is_named_as_that() {
-    let dir = Dir::new();
+fn not_yet_assigned_address_is_diagnosed() {
+    let dir = TestDir::new();
     let state = dir.0.join("state").display().to_string();
     let ended = run(["--bind", "192.0.2.9", "--http", "127.0.0.1:0", "--state-dir", &state]);
     // Not exit code 64, so that the systemd unit restarts the agent.
     assert_eq!(ended.code, 1);
-    assert!(ended.error.contains("this host has no such address"), "{}", ended.error);
+    assert!(ended.stderr.contains("this host has no such address"), "{}", ended.stderr);
 }
 
 /// Reported in <https://github.com/hashicorp/consul/issues/598>: health checks on the gossip port flood the log.
 #[test]
-fn probes_of_the_gossip_port_leave_no_lines() {
+fn gossip_port_probes_are_not_logged() {
     let here = loopback().to_string();
     let agent = start("n", &here, &[]);
     let before = agent.log();
@@ -148,19 +150,19 @@ fn probes_of_the_gossip_port_leave_no_lines() {
 /// Reported in <https://github.com/grafana/mimir/issues/6187>: a pod reuses the address of another cluster's member,
 /// and the clusters merge.
 #[test]
-fn an_address_that_another_cluster_has_taken_over_joins_nobody() {
+fn address_reused_by_other_cluster_does_not_merge_clusters() {
     let (addrs, seeds) = addrs(2);
     let flags = ["--join", &seeds, "--profile", "local"];
     let (ours, gone) = (start("ours", &addrs[0], &flags), start("gone", &addrs[1], &flags));
-    within(PATIENCE, || all_say([&ours, &gone], &[("ours", "alive"), ("gone", "alive")]));
+    poll_until(TIMEOUT, || all_list_members([&ours, &gone], &[("ours", "alive"), ("gone", "alive")]));
     drop(gone);
     let theirs = start("theirs", &addrs[1], &["--cluster", "theirs", "--profile", "local"]);
-    within(PATIENCE, || {
+    poll_until(TIMEOUT, || {
         let metrics = theirs.get("/metrics").body;
         let met = !metrics.contains("\nchronik_agent_foreign_total 0\n");
         met.then_some(()).ok_or_else(|| "nobody of the other cluster has called".to_owned())
     });
-    within(PATIENCE, || all_say([&ours], &[("ours", "alive"), ("gone", "failed")]));
+    poll_until(TIMEOUT, || all_list_members([&ours], &[("ours", "alive"), ("gone", "failed")]));
     assert_eq!(statuses(&theirs).len(), 1);
 }
 
@@ -170,13 +172,13 @@ fn relay(from: &TcpListener, to: SocketAddr) {
         let Ok(mut inside) = TcpStream::connect(to) else { continue };
         let (mut answers, mut back) = (inside.try_clone().unwrap(), outside.try_clone().unwrap());
         thread::spawn(move || {
-            pass_on(&mut answers, &mut back);
+            forward(&mut answers, &mut back);
         });
-        thread::spawn(move || pass_on(&mut outside, &mut inside));
+        thread::spawn(move || forward(&mut outside, &mut inside));
     }
 }
 
-fn pass_on(from: &mut TcpStream, to: &mut TcpStream) {
+fn forward(from: &mut TcpStream, to: &mut TcpStream) {
     let mut buffer = [0; 4096];
     while let Ok(length @ 1..) = from.read(&mut buffer) {
         if to.write_all(&buffer[..length]).is_err() {
@@ -189,7 +191,7 @@ fn pass_on(from: &mut TcpStream, to: &mut TcpStream) {
 /// Reported in <https://github.com/hashicorp/consul/issues/5195>: the port is open for TCP only, and every probe logs a
 /// warning.
 #[test]
-fn a_member_whose_datagrams_are_not_published_stays_alive() {
+fn member_reachable_only_over_tcp_stays_alive() {
     let (addrs, seeds) = addrs(2);
     let outside = TcpListener::bind((loopback(), 7946)).unwrap();
     let published = outside.local_addr().unwrap().to_string();
@@ -199,12 +201,12 @@ fn a_member_whose_datagrams_are_not_published_stays_alive() {
     let here = start("here", &addrs[0], &["--profile", "local"]);
     let boxed =
         start("boxed", &addrs[1], &["--join", &seeds, "--advertise", &published, "--profile", "local"]);
-    within(PATIENCE, || {
+    poll_until(TIMEOUT, || {
         let members = here.get("/v1/members").json();
         let reach = members["members"].as_array().unwrap().iter().find(|member| member["name"] == "boxed");
         let is_reached = reach.is_some_and(|member| member["reach"] == "stream");
         is_reached.then_some(()).ok_or_else(|| members.to_string())
     });
-    within(PATIENCE, || all_say([&here, &boxed], &[("here", "alive"), ("boxed", "alive")]));
-    assert!(!ever_said(&here, "boxed", "suspect") && !ever_said(&here, "boxed", "failed"));
+    poll_until(TIMEOUT, || all_list_members([&here, &boxed], &[("here", "alive"), ("boxed", "alive")]));
+    assert!(!ever_logged_status(&here, "boxed", "suspect") && !ever_logged_status(&here, "boxed", "failed"));
 }

@@ -5,42 +5,42 @@ use std::{rc::Rc, time::Duration};
 use serde_json::{Value, json};
 
 use crate::{
-    awaiting::within,
-    running::{Agent, Dir, Ended, run},
+    awaiting::poll_until,
+    running::{AgentProcess, CliOutput, TestDir, run},
 };
 
-const BOUND: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts an agent with the given configuration file contents.
-fn start(file: &str) -> (Agent, Rc<Dir>) {
-    let dir = Rc::new(Dir::new());
+fn start(file: &str) -> (AgentProcess, Rc<TestDir>) {
+    let dir = Rc::new(TestDir::new());
     dir.file("agent.toml", file);
-    (Agent::launch(dir.clone(), &["--bind", "127.0.0.1:0", "--config", "DIR/agent.toml"]), dir)
+    (AgentProcess::launch(dir.clone(), &["--bind", "127.0.0.1:0", "--config", "DIR/agent.toml"]), dir)
 }
 
 /// Waits for a line of the log.
 #[track_caller]
-fn line(agent: &Agent, text: &str) -> String {
+fn line(agent: &AgentProcess, text: &str) -> String {
     let find = || {
         let log = agent.log();
         log.lines().find(|line| line.contains(text)).map(str::to_owned).ok_or(log)
     };
-    within(BOUND, find).0
+    poll_until(TIMEOUT, find).0
 }
 
 /// Returns the agent's setting for the given flag.
-fn setting(agent: &Agent, flag: &str) -> Value {
+fn setting(agent: &AgentProcess, flag: &str) -> Value {
     let shown = agent.get("/v1/config").json();
     let settings = shown["settings"].as_array().unwrap().clone();
     settings.into_iter().find(|setting| setting["flag"] == flag).unwrap()
 }
 
-fn own_tags(agent: &Agent) -> Value {
+fn own_tags(agent: &AgentProcess) -> Value {
     agent.get("/v1/members").json()["members"][0]["tags"].clone()
 }
 
 #[test]
-fn a_hangup_takes_over_what_it_can_and_names_what_needs_a_restart() {
+fn sighup_applies_reloadable_settings_and_lists_those_needing_restart() {
     let (other, _) = start("node-name = 'other'");
     let (agent, dir) = start("node-name = 'box'\nprofile = 'lan'\n[tag]\nzone = 'a'\n");
     let at = other.get("/v1/self").json()["addr"].as_str().unwrap().to_owned();
@@ -53,7 +53,7 @@ fn a_hangup_takes_over_what_it_can_and_names_what_needs_a_restart() {
     let waits = line(&agent, "--profile stays lan until a restart, and is wan then: run `systemctl restart");
     assert!(waits.contains(" WARN "), "{waits}");
     // The new seed is contacted immediately, and the other agent sees the updated metadata.
-    within(BOUND, || {
+    poll_until(TIMEOUT, || {
         let members = other.get("/v1/members").json();
         let seen = members["members"].as_array().unwrap().iter().find(|member| member["name"] == "box");
         let is_new = |seen: &&Value| {
@@ -72,7 +72,7 @@ fn a_hangup_takes_over_what_it_can_and_names_what_needs_a_restart() {
 }
 
 #[test]
-fn a_file_that_is_wrong_anywhere_changes_nothing() {
+fn invalid_config_file_changes_nothing() {
     let (agent, dir) = start("[tag]\nzone = 'a'\n");
     for (wrong, why) in [
         ("tagg = 'x'\n[tag]\nzone = 'b'\n", "unknown key `tagg`: did you mean `tag`?"),
@@ -80,52 +80,52 @@ fn a_file_that_is_wrong_anywhere_changes_nothing() {
         ("bootstrap-expect = 1\njoin = '10.0.0.1'\n[tag]\nzone = 'b'\n", "--bootstrap-expect 1 bootstraps"),
     ] {
         dir.file("agent.toml", wrong);
-        let Ended { code, out, error } = run(["config", "reload", &agent.at()]);
+        let CliOutput { code, stdout: out, stderr: error } = run(["config", "reload", &agent.http_flag()]);
         assert_eq!((code, out.as_str()), (1, ""), "{error}");
         assert!(error.contains(why), "{error}");
         line(&agent, "cannot apply the new configuration; keeping the current one: ");
         assert_eq!(own_tags(&agent), json!({"zone": "a"}));
     }
     dir.file("agent.toml", "[tag]\nzone = 'b'\n");
-    let said = run(["config", "reload", &agent.at()]);
-    assert_eq!(said, Ended::succeeded("--tag is zone=b, and was zone=a\n"));
+    let output = run(["config", "reload", &agent.http_flag()]);
+    assert_eq!(output, CliOutput::succeeded("--tag is zone=b, and was zone=a\n"));
     assert_eq!(own_tags(&agent), json!({"zone": "b"}));
-    assert_eq!(run(["config", "reload", &agent.at()]), Ended::succeeded("nothing has changed\n"));
+    assert_eq!(run(["config", "reload", &agent.http_flag()]), CliOutput::succeeded("nothing has changed\n"));
 }
 
 #[test]
-fn tags_and_levels_are_said_to_the_running_agent_and_stand_over_its_file() {
+fn runtime_tags_and_log_level_override_config_file() {
     let (agent, dir) = start("profile = 'lan'\n[tag]\nzone = 'a'\nrack = '7'\n");
     dir.file("agent.toml", "profile = 'wan'\n[tag]\nzone = 'c'\nrack = '7'\n");
-    let said = run(["tags", "set", "draining=true", "zone=b", &agent.at()]);
+    let output = run(["tags", "set", "draining=true", "zone=b", &agent.http_flag()]);
     let expected = "--tag is draining=true, rack=7, zone=b, and was rack=7, zone=a\n";
-    assert_eq!(said, Ended::succeeded(expected), "the changed file is not read");
-    assert_eq!(run(["tags", "unset", "rack", &agent.at()]).code, 0);
+    assert_eq!(output, CliOutput::succeeded(expected), "the changed file is not read");
+    assert_eq!(run(["tags", "unset", "rack", &agent.http_flag()]).code, 0);
     assert_eq!(own_tags(&agent), json!({"draining": "true", "zone": "b"}));
     assert_eq!(setting(&agent, "tag")["origin"], "said to the running agent");
-    let level = |level: &str| run(["config", "set", "--log-level", level, &agent.at()]);
+    let level = |level: &str| run(["config", "set", "--log-level", level, &agent.http_flag()]);
     assert_eq!(level("info,chronik_agent::http=trace").code, 0);
     line(&agent, "--log-level is chronik_agent::http=trace,info, and was ");
     let wrong = level("loud");
     assert!(
-        wrong.code == 1 && wrong.error.contains("--log-level \"loud\" has an invalid level `loud`"),
+        wrong.code == 1 && wrong.stderr.contains("--log-level \"loud\" has an invalid level `loud`"),
         "{}",
-        wrong.error
+        wrong.stderr
     );
     assert_eq!(level("configured").code, 0);
-    let shown = run(["config", "show", &agent.at()]).out;
+    let shown = run(["config", "show", &agent.http_flag()]).stdout;
     assert!(
         shown.lines().any(|line| line.starts_with("log-level ") && line.ends_with("CHRONIK_AGENT_LOG_LEVEL"))
     );
 }
 
 #[test]
-fn another_token_counts_from_the_next_reading_on() {
-    let dir = Rc::new(Dir::new());
-    let write = |token: &str| dir.private("token", token);
+fn new_token_applies_after_reload() {
+    let dir = Rc::new(TestDir::new());
+    let write = |token: &str| dir.private_file("token", token);
     let file = write("0123456789abcdef\n");
     let own = ["--bind", "127.0.0.1:0", "--http-token-file", &file];
-    let agent = Agent::launch(dir.clone(), &own);
+    let agent = AgentProcess::launch(dir.clone(), &own);
     let leave = |token: &str| {
         let head = format!(
             "POST /v1/join HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nAuthorization: Bearer {token}\r\n"
@@ -135,7 +135,7 @@ fn another_token_counts_from_the_next_reading_on() {
     assert_eq!([leave("0123456789abcdef"), leave("fedcba9876543210")], [400, 401]);
     write("fedcba9876543210\n");
     agent.signal("HUP");
-    within(BOUND, || match leave("fedcba9876543210") {
+    poll_until(TIMEOUT, || match leave("fedcba9876543210") {
         400 => Ok(()),
         status => Err(status.to_string()),
     });

@@ -15,15 +15,15 @@ use std::{
 
 use serde_json::Value;
 
-use crate::awaiting::within;
+use crate::awaiting::poll_until;
 
 /// Time for one step of an agent on loopback, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A temporary directory that is removed when dropped.
-pub(crate) struct Dir(pub(crate) PathBuf);
+pub(crate) struct TestDir(pub(crate) PathBuf);
 
-impl Dir {
+impl TestDir {
     pub(crate) fn new() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -39,31 +39,31 @@ impl Dir {
     }
 
     /// Writes a file that only its owner can read.
-    pub(crate) fn private(&self, name: &str, text: &str) -> String {
+    pub(crate) fn private_file(&self, name: &str, text: &str) -> String {
         let path = self.file(name, text);
         fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
         path
     }
 
     /// Writes a new gossip key to a file.
-    pub(crate) fn group_key(&self) -> String {
-        self.private("key", &run(["keygen"]).out)
+    pub(crate) fn gossip_key_file(&self) -> String {
+        self.private_file("key", &run(["keygen"]).stdout)
     }
 }
 
-impl Drop for Dir {
+impl Drop for TestDir {
     fn drop(&mut self) {
         fs::remove_dir_all(&self.0).ok();
     }
 }
 
 /// Returns a command for the binary, with the agent's environment variables cleared.
-pub(crate) fn program() -> Command {
-    program_by(&[])
+pub(crate) fn agent_command() -> Command {
+    wrapped_agent_command(&[])
 }
 
 /// Returns a command that runs the binary through a wrapper, which must exec it.
-pub(crate) fn program_by(wrapper: &[String]) -> Command {
+pub(crate) fn wrapped_agent_command(wrapper: &[String]) -> Command {
     let ours = env!("CARGO_BIN_EXE_chronik-agent");
     let mut command = match wrapper {
         [] => Command::new(ours),
@@ -83,62 +83,62 @@ pub(crate) fn program_by(wrapper: &[String]) -> Command {
 
 /// The result of a command: its exit code and output.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Ended {
+pub(crate) struct CliOutput {
     pub(crate) code: i32,
     /// Standard output.
-    pub(crate) out: String,
+    pub(crate) stdout: String,
     /// Standard error.
-    pub(crate) error: String,
+    pub(crate) stderr: String,
 }
 
-impl Ended {
+impl CliOutput {
     /// Returns a successful result with empty standard error.
     pub(crate) fn succeeded(out: impl Into<String>) -> Self {
-        Self { code: 0, out: out.into(), error: String::new() }
+        Self { code: 0, stdout: out.into(), stderr: String::new() }
     }
 
     /// Returns a failed result with empty standard output.
     pub(crate) fn failed(code: i32, error: impl Into<String>) -> Self {
-        Self { code, out: String::new(), error: error.into() }
+        Self { code, stdout: String::new(), stderr: error.into() }
     }
 }
 
-impl From<Output> for Ended {
+impl From<Output> for CliOutput {
     fn from(output: Output) -> Self {
         let text = |bytes| String::from_utf8(bytes).unwrap();
-        Self { code: output.status.code().unwrap(), out: text(output.stdout), error: text(output.stderr) }
+        Self { code: output.status.code().unwrap(), stdout: text(output.stdout), stderr: text(output.stderr) }
     }
 }
 
 /// Runs a command to completion.
-pub(crate) fn run<S: AsRef<OsStr>>(args: impl IntoIterator<Item = S>) -> Ended {
-    program().args(args).stdin(Stdio::null()).output().unwrap().into()
+pub(crate) fn run<S: AsRef<OsStr>>(args: impl IntoIterator<Item = S>) -> CliOutput {
+    agent_command().args(args).stdin(Stdio::null()).output().unwrap().into()
 }
 
 /// A running agent, or one that has been killed and can be started again.
-pub(crate) struct Agent {
+pub(crate) struct AgentProcess {
     child: Child,
     wrapper: Vec<String>,
     args: Vec<String>,
     pub(crate) http: SocketAddr,
-    pub(crate) dir: Rc<Dir>,
+    pub(crate) dir: Rc<TestDir>,
 }
 
-impl Agent {
+impl AgentProcess {
     /// Starts an agent on free loopback ports.
     pub(crate) fn start(flags: &[&str]) -> Self {
         let own = ["--bind", "127.0.0.1:0", "--node-name", "box"];
-        Self::launch(Dir::new(), &[&own, flags].concat())
+        Self::launch(TestDir::new(), &[&own, flags].concat())
     }
 
     /// Starts an agent with its state and its log in `dir`; `DIR` in `flags` is replaced by its path.
-    pub(crate) fn launch(dir: impl Into<Rc<Dir>>, flags: &[&str]) -> Self {
-        Self::launch_by(&[], dir, flags)
+    pub(crate) fn launch(dir: impl Into<Rc<TestDir>>, flags: &[&str]) -> Self {
+        Self::launch_wrapped(&[], dir, flags)
     }
 
     /// Starts an agent through a wrapper that execs it, such as `env` or `unshare`. `DIR` is also replaced in the
     /// wrapper.
-    pub(crate) fn launch_by(wrapper: &[&str], dir: impl Into<Rc<Dir>>, flags: &[&str]) -> Self {
+    pub(crate) fn launch_wrapped(wrapper: &[&str], dir: impl Into<Rc<TestDir>>, flags: &[&str]) -> Self {
         let dir = dir.into();
         let place = dir.0.to_str().unwrap();
         let placed = flags.windows(2).any(|pair| pair[0] == "--http" && !pair[1].starts_with("unix:"));
@@ -169,26 +169,26 @@ impl Agent {
 
     /// Everything that the agent has logged, over all its restarts.
     pub(crate) fn log(&self) -> String {
-        log_in(&self.dir)
+        read_log(&self.dir)
     }
 
     /// Returns the `--http` flag that points a command at this agent.
-    pub(crate) fn at(&self) -> String {
+    pub(crate) fn http_flag(&self) -> String {
         format!("--http={}", self.http)
     }
 
-    pub(crate) fn get(&self, path: &str) -> Response {
+    pub(crate) fn get(&self, path: &str) -> RawHttpResponse {
         self.send(&format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n"), "")
     }
 
-    pub(crate) fn post(&self, path: &str, body: &str) -> Response {
+    pub(crate) fn post(&self, path: &str, body: &str) -> RawHttpResponse {
         self.send(
             &format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"),
             body,
         )
     }
 
-    pub(crate) fn put(&self, path: &str, body: &str) -> Response {
+    pub(crate) fn put(&self, path: &str, body: &str) -> RawHttpResponse {
         self.send(
             &format!("PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"),
             body,
@@ -196,17 +196,17 @@ impl Agent {
     }
 
     /// Sends a request whose head is `head`.
-    pub(crate) fn send(&self, head: &str, body: &str) -> Response {
+    pub(crate) fn send(&self, head: &str, body: &str) -> RawHttpResponse {
         let mut stream = TcpStream::connect(self.http).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(STEP_TIMEOUT)).unwrap();
         exchange(&mut stream, head, body)
     }
 
     /// Waits for the agent to end by itself, and returns its exit code.
-    pub(crate) fn wait_for_end(&mut self) -> i32 {
+    pub(crate) fn wait_for_exit(&mut self) -> i32 {
         let ended = || self.child.try_wait().unwrap().ok_or_else(|| "it runs".to_owned());
-        let (status, _) = within(PATIENCE, ended);
-        status.code().unwrap_or_else(|| panic!("the agent ended by a signal:\n{}", log_in(&self.dir)))
+        let (status, _) = poll_until(STEP_TIMEOUT, ended);
+        status.code().unwrap_or_else(|| panic!("the agent ended by a signal:\n{}", read_log(&self.dir)))
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -214,7 +214,7 @@ impl Agent {
     }
 }
 
-impl Drop for Agent {
+impl Drop for AgentProcess {
     fn drop(&mut self) {
         self.child.kill().ok();
         self.child.wait().ok();
@@ -224,16 +224,16 @@ impl Drop for Agent {
     }
 }
 
-fn spawn(dir: &Dir, wrapper: &[String], args: &[String]) -> (Child, SocketAddr) {
-    let before = log_in(dir).len();
+fn spawn(dir: &TestDir, wrapper: &[String], args: &[String]) -> (Child, SocketAddr) {
+    let before = read_log(dir).len();
     let log = fs::OpenOptions::new().create(true).append(true).open(dir.0.join("log")).unwrap();
-    let mut command = program_by(wrapper);
+    let mut command = wrapped_agent_command(wrapper);
     // A flag overrides this.
     command.env("CHRONIK_AGENT_LOG_LEVEL", "info,chronik_agent::members=debug");
     let mut child = command.args(args).stdin(Stdio::null()).stderr(log).spawn().unwrap();
-    let (http, _) = within(PATIENCE, || {
+    let (http, _) = poll_until(STEP_TIMEOUT, || {
         let ended = child.try_wait().unwrap();
-        let log = log_in(dir).split_off(before);
+        let log = read_log(dir).split_off(before);
         // The log may be text or JSON.
         let lines = log.rsplit_once('\n').map_or("", |(lines, _)| lines);
         let addr = ["at=http://127.", "\"at\":\"http://127."]
@@ -249,39 +249,39 @@ fn spawn(dir: &Dir, wrapper: &[String], args: &[String]) -> (Child, SocketAddr) 
     (child, http)
 }
 
-fn log_in(dir: &Dir) -> String {
+fn read_log(dir: &TestDir) -> String {
     fs::read(dir.0.join("log")).map(|log| String::from_utf8_lossy(&log).into_owned()).unwrap_or_default()
 }
 
 /// Sends a request over a connection.
-pub(crate) fn request(stream: &mut TcpStream, head: &str, body: &str) -> Response {
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+pub(crate) fn request(stream: &mut TcpStream, head: &str, body: &str) -> RawHttpResponse {
+    stream.set_read_timeout(Some(STEP_TIMEOUT)).unwrap();
     exchange(stream, head, body)
 }
 
 /// Sends a request over a unix socket.
-pub(crate) fn over_unix(path: &str, head: &str) -> Response {
+pub(crate) fn request_over_unix(path: &str, head: &str) -> RawHttpResponse {
     let mut stream = UnixStream::connect(path).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(STEP_TIMEOUT)).unwrap();
     exchange(&mut stream, head, "")
 }
 
-fn exchange(stream: &mut (impl Read + Write), head: &str, body: &str) -> Response {
+fn exchange(stream: &mut (impl Read + Write), head: &str, body: &str) -> RawHttpResponse {
     let length = if body.is_empty() { String::new() } else { format!("Content-Length: {}\r\n", body.len()) };
     write!(stream, "{head}{length}Connection: close\r\n\r\n{body}").unwrap();
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();
     let (head, body) = text.split_once("\r\n\r\n").unwrap();
-    Response { head: head.to_owned(), body: body.to_owned() }
+    RawHttpResponse { head: head.to_owned(), body: body.to_owned() }
 }
 
 /// A raw HTTP response.
-pub(crate) struct Response {
+pub(crate) struct RawHttpResponse {
     head: String,
     pub(crate) body: String,
 }
 
-impl Response {
+impl RawHttpResponse {
     pub(crate) fn status(&self) -> u16 {
         self.head.split(' ').nth(1).unwrap().parse().unwrap()
     }

@@ -10,17 +10,17 @@ use crate::{
     campaigns,
     memory::peak_kb,
     share,
-    sim::{Node, World, history::Change, seen::come_to_know_each_other},
+    sim::{HostIndex, Simulation, history::ObservedStatusChange, seen::come_to_know_each_other},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Limit on the bytes sent per member that a node learns of. One entry in a state exchange takes about 125.
-const MOST_BYTES: u64 = 720;
+const MAX_BYTES_PER_MEMBER: u64 = 720;
 
 /// Prints a simulated duration and the cost so far: bytes sent per member, CPU seconds and peak memory.
-fn print_result(scenario: &str, count: usize, seed: u64, took: Duration, world: &World) {
+fn print_result(scenario: &str, count: usize, seed: u64, took: Duration, world: &Simulation) {
     let seconds = (took.as_secs_f64() * 1_000.0).round() / 1_000.0;
-    let Cost { cpu_s, peak_mb } = cost();
+    let SimulationCost { cpu_s, peak_mb } = cost();
     campaigns::print_result(&json!({
         "suite": "sim", "scenario": scenario, "n": count, "seed": seed, "seconds": seconds,
         "sent_kb": world.traffic.bytes / count as u64 / 1_000, "cpu_s": cpu_s, "peak_mb": peak_mb,
@@ -28,7 +28,7 @@ fn print_result(scenario: &str, count: usize, seed: u64, took: Duration, world: 
 }
 
 #[derive(Debug)]
-struct Cost {
+struct SimulationCost {
     /// Processor time of this thread.
     cpu_s: u64,
     /// Peak of this process's memory.
@@ -36,15 +36,15 @@ struct Cost {
 }
 
 /// The cost so far, as the kernel counts it.
-fn cost() -> Cost {
+fn cost() -> SimulationCost {
     let stat = fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     let cpu_ns: u64 = stat.split_whitespace().next().unwrap().parse().unwrap();
-    Cost { cpu_s: cpu_ns / 1_000_000_000, peak_mb: peak_kb(process::id()) / 1_000 }
+    SimulationCost { cpu_s: cpu_ns / 1_000_000_000, peak_mb: peak_kb(process::id()) / 1_000 }
 }
 
 /// Starts `count` nodes within 50 ms, which know one seed; returns how long it takes until each lists all.
-fn join(count: usize, seed: u64) -> (World, Vec<Node>, Duration) {
-    let mut world = World::new(seed);
+fn join(count: usize, seed: u64) -> (Simulation, Vec<HostIndex>, Duration) {
+    let mut world = Simulation::new(seed);
     world.history.only_failures = true;
     let nodes = world.add_hosts(count, "chronik");
     let begin = world.elapsed();
@@ -66,22 +66,22 @@ fn join(count: usize, seed: u64) -> (World, Vec<Node>, Duration) {
     // Without the signature, which adds 104 bytes to each record, 200 clusters of 100 nodes used at most 541 bytes, and
     // larger ones fewer. Exchanging full state to fetch missing metadata took 809 for 100 nodes, and more for larger
     // clusters.
-    assert!(count < 100 || each <= MOST_BYTES, "{count} nodes, seed {seed}: {each} bytes");
+    assert!(count < 100 || each <= MAX_BYTES_PER_MEMBER, "{count} nodes, seed {seed}: {each} bytes");
     (world, nodes, took)
 }
 
 /// Crashes the last node; returns how long it takes until all others know.
-fn crash(world: &mut World, nodes: &[Node], seed: u64) -> Duration {
+fn crash(world: &mut Simulation, nodes: &[HostIndex], seed: u64) -> Duration {
     let (gone, others) = nodes.split_last().unwrap();
     world.crash(*gone);
-    let known = world.run_until(60 * SECOND, |world| world.all_say(others, *gone, Failed));
+    let known = world.run_until(60 * SECOND, |world| world.all_report_status(others, *gone, Failed));
     let known = known.unwrap_or_else(|| panic!("seed {seed}: not known after a minute"));
     print_result("crash", nodes.len(), seed, known, world);
     known
 }
 
 /// Measures the time until no node has a rumour left to pass on, which is 10 s at most.
-fn wait_for_quiet(world: &mut World, nodes: &[Node], count: usize, seed: u64, after: &str) {
+fn wait_for_quiet(world: &mut Simulation, nodes: &[HostIndex], count: usize, seed: u64, after: &str) {
     let begin = world.elapsed();
     while !is_quiet(world, nodes) {
         assert!(world.elapsed() < begin + 10 * SECOND, "seed {seed}: rumours that do not end");
@@ -90,13 +90,19 @@ fn wait_for_quiet(world: &mut World, nodes: &[Node], count: usize, seed: u64, af
     print_result(&format!("quiet after a {after}"), count, seed, world.elapsed() - begin, world);
 }
 
-fn is_quiet(world: &World, nodes: &[Node]) -> bool {
+fn is_quiet(world: &Simulation, nodes: &[HostIndex]) -> bool {
     nodes.iter().all(|node| world.gossip(*node).backlog() == Backlog::default())
 }
 
 /// Leaves a settled cluster idle, asserts that no rumours restart, and prints each member's final send rate (payload
 /// only). Clusters of over 2,000 nodes idle only briefly, because they are slow to simulate.
-fn rest(world: &mut World, nodes: &[Node], count: usize, seed: u64, scenario: &str) {
+fn measure_idle_traffic(
+    world: &mut Simulation,
+    nodes: &[HostIndex],
+    count: usize,
+    seed: u64,
+    scenario: &str,
+) {
     world.run_for(if count <= 2_000 { 27 * SECOND } else { SECOND });
     let (sent, lasts) = (world.traffic.bytes, 3 * SECOND);
     world.run_for(lasts);
@@ -108,17 +114,17 @@ fn rest(world: &mut World, nodes: &[Node], count: usize, seed: u64, scenario: &s
 }
 
 /// Joins and crashes clusters of `count` for many seeds, and waits until the rumours about both have ended.
-fn join_and_lose_one(count: usize, seeds: u64, joins_within: Duration, knows_within: Duration) {
-    for seed in 0..share::of(seeds) {
+fn join_and_crash_one(count: usize, seeds: u64, joins_within: Duration, knows_within: Duration) {
+    for seed in 0..share::scaled(seeds) {
         let (mut world, nodes, joined) = join(count, seed);
         assert!(joined <= joins_within, "seed {seed}: {count} joined after {joined:?}");
         wait_for_quiet(&mut world, &nodes, count, seed, "join");
-        rest(&mut world, &nodes, count, seed, "rest");
+        measure_idle_traffic(&mut world, &nodes, count, seed, "rest");
         let known = crash(&mut world, &nodes, seed);
         assert!(known <= knows_within, "seed {seed}: a crash among {count} known after {known:?}");
         wait_for_quiet(&mut world, &nodes[..count - 1], count, seed, "crash");
-        rest(&mut world, &nodes[..count - 1], count, seed, "rest after a crash");
-        let failed = |change: &&Change| change.status == Failed && change.subject != count - 1;
+        measure_idle_traffic(&mut world, &nodes[..count - 1], count, seed, "rest after a crash");
+        let failed = |change: &&ObservedStatusChange| change.status == Failed && change.subject != count - 1;
         assert_eq!(
             world.history.changes.iter().find(failed),
             None,
@@ -128,24 +134,25 @@ fn join_and_lose_one(count: usize, seeds: u64, joins_within: Duration, knows_wit
 }
 
 #[test]
-fn a_hundred_join_and_lose_one() {
-    join_and_lose_one(100, 2, 5 * SECOND, 5 * SECOND);
+fn join_and_crash_100_members() {
+    join_and_crash_one(100, 2, 5 * SECOND, 5 * SECOND);
 }
 
 /// Ten of a hundred nodes fail at once. Three confirmations of each suspicion are enough, and they spread quickly.
 /// Without a limit on forwarded confirmations this takes 160,000 bytes per node, and traffic continues for two seconds
 /// after all nodes know.
 #[test]
-fn enough_accusers_are_passed_on_and_no_more() {
+fn suspicion_confirmations_are_forwarded_up_to_limit() {
     let (mut world, nodes, _) = join(100, 0);
     world.run_for(10 * SECOND);
     let (others, silent) = nodes.split_at(90);
     world.cut(others, silent);
     let (begin, sent) = (world.elapsed(), world.traffic.bytes);
-    let all_know = |world: &World| silent.iter().all(|node| world.all_say(others, *node, Failed));
+    let all_know =
+        |world: &Simulation| silent.iter().all(|node| world.all_report_status(others, *node, Failed));
     world.run_until(60 * SECOND, all_know).expect("all ten are called failed");
     let known = world.elapsed() - begin;
-    let is_quiet = |world: &World| others.iter().all(|node| world.gossip(*node).backlog().items == 0);
+    let is_quiet = |world: &Simulation| others.iter().all(|node| world.gossip(*node).backlog().items == 0);
     world.run_until(60 * SECOND, is_quiet).expect("rumours that end");
     let (quiet, each) = (world.elapsed() - begin, (world.traffic.bytes - sent) / 100);
     eprintln!("known after {known:?}, quiet after {quiet:?}, {each} bytes a node");
@@ -155,7 +162,7 @@ fn enough_accusers_are_passed_on_and_no_more() {
 
 /// When many nodes join at once, most metadata arrives over TCP, and need not be gossiped again.
 #[test]
-fn metadata_that_streams_have_brought_is_not_passed_on() {
+fn metadata_received_over_tcp_is_not_gossiped_again() {
     let (mut world, nodes, _) = join(300, 4);
     world.run_for(5 * SECOND);
     let waiting = nodes.iter().filter(|node| world.gossip(**node).backlog() != Backlog::default()).count();
@@ -163,42 +170,42 @@ fn metadata_that_streams_have_brought_is_not_passed_on() {
 }
 
 #[test]
-fn a_thousand_members_in_forty_clusters_join_and_lose_one_each() {
-    join_and_lose_one(25, 40, 3 * SECOND, 3 * SECOND);
+fn join_and_crash_25_members_in_40_clusters() {
+    join_and_crash_one(25, 40, 3 * SECOND, 3 * SECOND);
 }
 
 #[test]
 #[ignore = "a measurement"]
-fn ten_join_and_lose_one_in_twenty_clusters() {
-    join_and_lose_one(10, 20, 3 * SECOND, 3 * SECOND);
+fn join_and_crash_10_members_in_20_clusters() {
+    join_and_crash_one(10, 20, 3 * SECOND, 3 * SECOND);
 }
 
 #[test]
 #[ignore = "takes a minute: a measurement"]
-fn a_hundred_join_and_lose_one_in_two_hundred_clusters() {
-    join_and_lose_one(100, 200, 5 * SECOND, 5 * SECOND);
+fn join_and_crash_100_members_in_200_clusters() {
+    join_and_crash_one(100, 200, 5 * SECOND, 5 * SECOND);
 }
 
 #[test]
 #[ignore = "takes minutes: a measurement"]
-fn three_hundred_join_and_lose_one() {
-    join_and_lose_one(300, 8, 5 * SECOND, 5 * SECOND);
+fn join_and_crash_300_members() {
+    join_and_crash_one(300, 8, 5 * SECOND, 5 * SECOND);
 }
 
 #[test]
 #[ignore = "takes minutes: a measurement"]
-fn a_thousand_join_and_lose_one() {
-    join_and_lose_one(1_000, 1, 5 * SECOND, 5 * SECOND);
+fn join_and_crash_1000_members() {
+    join_and_crash_one(1_000, 1, 5 * SECOND, 5 * SECOND);
 }
 
 #[test]
 #[ignore = "takes many minutes: a measurement"]
-fn two_thousand_join_and_lose_one() {
-    join_and_lose_one(2_000, 1, 5 * SECOND, 5 * SECOND);
+fn join_and_crash_2000_members() {
+    join_and_crash_one(2_000, 1, 5 * SECOND, 5 * SECOND);
 }
 
 #[test]
 #[ignore = "takes an hour and 18 GB: a measurement"]
-fn ten_thousand_join_and_lose_one() {
-    join_and_lose_one(10_000, 1, Duration::from_millis(2_720), Duration::from_millis(1_350));
+fn join_and_crash_10000_members() {
+    join_and_crash_one(10_000, 1, Duration::from_millis(2_720), Duration::from_millis(1_350));
 }

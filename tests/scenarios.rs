@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use chronik_agent::bootstrap::{Decision, Group};
 
-use crate::sim::{Node, World};
+use crate::sim::{HostIndex, Simulation};
 
 pub(crate) mod forming;
 pub(crate) mod losing;
@@ -13,7 +13,7 @@ pub(crate) mod parting;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns the cluster in this node's bootstrap decision.
-fn group(world: &World, node: Node) -> &Group {
+fn group(world: &Simulation, node: HostIndex) -> &Group {
     let group = match world.decision(node) {
         Decision::Bootstrap(group) | Decision::Resume(group) | Decision::Join(group) => Some(group),
         Decision::Wait { .. } | Decision::Conflict(_) => None,
@@ -22,18 +22,18 @@ fn group(world: &World, node: Node) -> &Group {
 }
 
 /// True if the decision of each of `nodes` is `word`.
-fn all_told(world: &World, nodes: &[Node], word: &str) -> bool {
-    nodes.iter().all(|node| world.word(*node) == word)
+fn all_decided(world: &Simulation, nodes: &[HostIndex], word: &str) -> bool {
+    nodes.iter().all(|node| world.decision_name(*node) == word)
 }
 
 /// Asserts that at most one cluster was bootstrapped and that no decision was reversed.
-fn assert_sound(world: &World) {
-    assert_eq!(world.judge.violations, [""; 0], "\n{}", world.describe());
+fn assert_invariants(world: &Simulation) {
+    assert_eq!(world.invariants.violations, [""; 0], "\n{}", world.describe());
 }
 
 /// How the agents' local servers behave.
 #[derive(Clone, Copy, PartialEq)]
-enum Servers {
+enum ServerBehaviour {
     /// The servers send heartbeats, and report that the cluster exists.
     Attached,
     /// The servers never send anything.
@@ -41,16 +41,21 @@ enum Servers {
 }
 
 /// Returns agents that have bootstrapped a cluster. With attached servers, the cluster is also established.
-fn founded(seed: u64, count: usize, expect: u16, servers: Servers) -> (World, Vec<Node>) {
-    let mut world = World::new(seed);
+fn bootstrapped_cluster(
+    seed: u64,
+    count: usize,
+    expect: u16,
+    servers: ServerBehaviour,
+) -> (Simulation, Vec<HostIndex>) {
+    let mut world = Simulation::new(seed);
     let nodes = world.add_servers(count, expect);
-    if servers == Servers::Attached {
+    if servers == ServerBehaviour::Attached {
         nodes.iter().for_each(|node| world.attach_server(*node));
     }
     world.start_all(&nodes);
     let settled = world.run_until(20 * SECOND, |world| {
-        let done = |node: &Node| match world.decision(*node) {
-            Decision::Bootstrap(_) => servers == Servers::Silent,
+        let done = |node: &HostIndex| match world.decision(*node) {
+            Decision::Bootstrap(_) => servers == ServerBehaviour::Silent,
             Decision::Resume(_) | Decision::Join(_) => true,
             Decision::Wait { .. } | Decision::Conflict(_) => false,
         };
@@ -61,7 +66,7 @@ fn founded(seed: u64, count: usize, expect: u16, servers: Servers) -> (World, Ve
 }
 
 /// Stops all, lets months pass, and starts `those`.
-fn restart_months_later(world: &mut World, all: &[Node], those: &[Node]) {
+fn restart_months_later(world: &mut Simulation, all: &[HostIndex], those: &[HostIndex]) {
     world.run_for(5 * SECOND);
     all.iter().for_each(|node| world.crash(*node));
     world.unix_ms += 90 * 86_400_000;

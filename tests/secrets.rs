@@ -10,12 +10,12 @@ use std::{
 };
 
 use crate::{
-    awaiting::within,
-    running::{Agent, Dir, Ended, request, run},
+    awaiting::poll_until,
+    running::{AgentProcess, CliOutput, TestDir, request, run},
 };
 
 const TOKEN: &str = "tokentoken-9d1f2c3b4a59687786";
-const GUESS: &str = "guessguess-1122334455";
+const WRONG_TOKEN: &str = "guessguess-1122334455";
 const ID: &str = "AKIAGIVENGIVENGIVEN1";
 const KEY: &str = "givenSECRETgivenSECRETgivenSECRET1234567";
 const SESSION: &str = "sessionSESSIONsessionSESSION1234567";
@@ -25,7 +25,7 @@ const FILE_SESSION: &str = "fileSESSIONfileSESSIONfileSESSION12";
 /// All test secrets. None is a substring of another, or of normal output.
 const SECRETS: [(&str, &str); 8] = [
     ("the token", TOKEN),
-    ("a wrong token that a client guessed", GUESS),
+    ("a wrong token that a client guessed", WRONG_TOKEN),
     ("the id of a key in the configuration", ID),
     ("a key in the configuration", KEY),
     ("a session token in the configuration", SESSION),
@@ -53,7 +53,7 @@ const PATHS: [&str; 15] = [
 ];
 
 /// Starts a mock EC2 endpoint that rejects all credentials.
-fn refusing() -> SocketAddr {
+fn start_rejecting_ec2() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
     // The thread ends with the test's process.
@@ -74,27 +74,27 @@ fn refusing() -> SocketAddr {
     addr
 }
 
-fn write_secret(dir: &Dir, name: &str, secret: &str) {
+fn write_secret(dir: &TestDir, name: &str, secret: &str) {
     let path = dir.file(name, &format!("{secret}\n"));
     fs::set_permissions(path, Permissions::from_mode(0o600)).unwrap();
 }
 
-/// Asserts that no secret is in `said`.
-fn assert_clean(place: &str, said: &str) {
+/// Asserts that no secret is in `message`.
+fn assert_no_secret(place: &str, message: &str) {
     for (what, secret) in SECRETS {
-        let at = said.find(secret);
-        let around = at.map(|at| said.get(at.saturating_sub(200)..at).unwrap_or_default());
+        let at = message.find(secret);
+        let around = at.map(|at| message.get(at.saturating_sub(200)..at).unwrap_or_default());
         assert_eq!(around, None, "{what} is in {place}, behind this");
     }
 }
 
 #[test]
-fn nothing_that_an_agent_says_holds_a_secret() {
-    let dir = Dir::new();
+fn no_output_contains_a_secret() {
+    let dir = TestDir::new();
     for (name, secret) in [("token", TOKEN), ("id", FILE_ID), ("key", FILE_KEY), ("session", FILE_SESSION)] {
         write_secret(&dir, name, secret);
     }
-    let (place, ec2) = (dir.0.display().to_string(), refusing());
+    let (place, ec2) = (dir.0.display().to_string(), start_rejecting_ec2());
     let common =
         format!("provider=aws tag_key=chronik tag_value=server region=us-east-1 endpoint=http://{ec2}");
     let given = format!("{common} access_key_id={ID} secret_access_key={KEY} session_token={SESSION}");
@@ -107,23 +107,23 @@ fn nothing_that_an_agent_says_holds_a_secret() {
     );
     let config = format!("{place}/config.toml");
     let flags = ["--bind", "127.0.0.1:0", "--node-name", "box", "--log-level", "trace", "--config", &config];
-    let mut agent = Agent::launch(dir, &flags);
-    within(Duration::from_secs(60), || {
+    let mut agent = AgentProcess::launch(dir, &flags);
+    poll_until(Duration::from_secs(60), || {
         let said = agent.get("/v1/discovery").json();
         let refused = |provider: &serde_json::Value| provider["failures"].as_u64().unwrap() > 1;
         let all = said["providers"].as_array().unwrap().iter().all(refused);
         if all { Ok(()) } else { Err(said.to_string()) }
     });
     for path in PATHS {
-        assert_clean(path, &agent.get(path).body);
-        for token in [TOKEN, GUESS] {
+        assert_no_secret(path, &agent.get(path).body);
+        for token in [TOKEN, WRONG_TOKEN] {
             let head = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n");
-            assert_clean(path, &agent.send(&head, "").body);
+            assert_no_secret(path, &agent.send(&head, "").body);
             let head = format!(
                 "POST /v1/join HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\nContent-Type: application/json\r\n"
             );
-            let answer = request(&mut TcpStream::connect(agent.http).unwrap(), &head, r#"{"addrs":[]}"#);
-            assert_clean("the answer to a join", &answer.body);
+            let response = request(&mut TcpStream::connect(agent.http).unwrap(), &head, r#"{"addrs":[]}"#);
+            assert_no_secret("the answer to a join", &response.body);
         }
     }
     let token = format!("--http-token-file={place}/token");
@@ -134,25 +134,25 @@ fn nothing_that_an_agent_says_holds_a_secret() {
         &["--check", "--bind", bind, "--retry-join", &format!("{given} nonsense=1")],
         &["discover", &given],
         &["discover", &filed],
-        &["info", &agent.at(), &token],
-        &["discovery", &agent.at(), &token, "--format", "json"],
-        &["debug", "bundle", &agent.at(), &token, "--output", "-"],
+        &["info", &agent.http_flag(), &token],
+        &["discovery", &agent.http_flag(), &token, "--format", "json"],
+        &["debug", "bundle", &agent.http_flag(), &token, "--output", "-"],
     ];
     for command in commands {
-        let Ended { out, error, .. } = run(command);
-        assert_clean(command[0], &out);
-        assert_clean(command[0], &error);
+        let CliOutput { stdout: out, stderr: error, .. } = run(command);
+        assert_no_secret(command[0], &out);
+        assert_no_secret(command[0], &error);
     }
     let process = format!("/proc/{}", agent.pid());
     for file in ["cmdline", "comm"] {
-        assert_clean(file, &fs::read_to_string(format!("{process}/{file}")).unwrap());
+        assert_no_secret(file, &fs::read_to_string(format!("{process}/{file}")).unwrap());
     }
     agent.signal("TERM");
-    agent.wait_for_end();
+    agent.wait_for_exit();
     let log = agent.log();
     assert!(log.contains("DEBUG") && log.contains("AuthFailure"), "nothing was asked or logged");
-    assert_clean("the log", &log);
+    assert_no_secret("the log", &log);
     for file in ["node.json", "lock"] {
-        assert_clean(file, &fs::read_to_string(agent.dir.0.join("state").join(file)).unwrap_or_default());
+        assert_no_secret(file, &fs::read_to_string(agent.dir.0.join("state").join(file)).unwrap_or_default());
     }
 }

@@ -10,29 +10,29 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::running::Dir;
+use crate::running::TestDir;
 
 /// The stub's etcd cluster id, in the agents' notation.
-pub(crate) const GROUP: &str = "2a";
+pub(crate) const ETCD_CLUSTER_ID: &str = "2a";
 const STATUS: &str = "v3-maintenance-status";
 const LIST: &str = "v3-cluster-member-list";
 
 /// A stub server on loopback. A request without a response file gets no response.
-pub(crate) struct ServerStub {
-    dir: Dir,
+pub(crate) struct EtcdStub {
+    dir: TestDir,
     pub(crate) url: String,
 }
 
-impl ServerStub {
+impl EtcdStub {
     pub(crate) fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (dir, url) = (Dir::new(), format!("http://{}", listener.local_addr().unwrap()));
+        let (dir, url) = (TestDir::new(), format!("http://{}", listener.local_addr().unwrap()));
         let place = dir.0.clone();
         // It ends with the test's process.
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 let place = place.clone();
-                thread::spawn(move || answer(stream, &place));
+                thread::spawn(move || serve_request(stream, &place));
             }
         });
         Self { dir, url }
@@ -44,28 +44,28 @@ impl ServerStub {
     }
 
     /// Makes the stub report members with the given addresses. The first is the stub itself, and is the leader.
-    pub(crate) fn list(&self, index: u32, members: &[&str]) {
+    pub(crate) fn set_members(&self, index: u32, members: &[&str]) {
         let header = json!({"cluster_id": "42", "member_id": "1"});
         let listed: Vec<Value> = (1..)
             .zip(members)
             .map(|(id, addr)| json!({"ID": id.to_string(), "name": format!("m{id}"), "peerURLs": [format!("http://{addr}")]}))
             .collect();
         let status = json!({"header": header, "version": "3.4.99", "leader": "1", "raftAppliedIndex": index.to_string()});
-        self.raw(LIST, &ok(&json!({"header": header, "members": listed}).to_string()));
-        self.raw(STATUS, &ok(&status.to_string()));
+        self.set_response(LIST, &ok(&json!({"header": header, "members": listed}).to_string()));
+        self.set_response(STATUS, &ok(&status.to_string()));
     }
 
     /// Sets the raw response to the status request.
-    pub(crate) fn answer(&self, response: &str) {
-        self.raw(STATUS, response);
+    pub(crate) fn set_status_response(&self, response: &str) {
+        self.set_response(STATUS, response);
     }
 
     /// Makes the stub stop responding.
-    pub(crate) fn fall_silent(&self) {
+    pub(crate) fn stop_responding(&self) {
         fs::remove_file(self.dir.0.join(STATUS)).unwrap();
     }
 
-    fn raw(&self, file: &str, response: &str) {
+    fn set_response(&self, file: &str, response: &str) {
         // Replace the file atomically.
         let new = self.dir.file("new", response);
         fs::rename(new, self.dir.0.join(file)).unwrap();
@@ -77,7 +77,7 @@ pub(crate) fn ok(body: &str) -> String {
     format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
-fn answer(mut stream: std::net::TcpStream, place: &Path) {
+fn serve_request(mut stream: std::net::TcpStream, place: &Path) {
     let mut bytes = [0; 4096];
     let length = stream.read(&mut bytes).unwrap_or(0);
     let head = String::from_utf8_lossy(&bytes[..length]).into_owned();

@@ -2,23 +2,23 @@
 
 use std::{os::unix::net::UnixDatagram, process::Stdio, time::Duration};
 
-use crate::running::{Dir, program};
+use crate::running::{TestDir, agent_command};
 
 /// Time for two refreshes of the agent's task, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
-fn systemd_hears_ready_then_signs_of_life_then_stopping() {
-    let dir = Dir::new();
+fn notifies_systemd_of_ready_watchdog_and_stopping() {
+    let dir = TestDir::new();
     let path = dir.0.join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let receive = || {
         let mut buffer = [0; 256];
         let length = socket.recv(&mut buffer).unwrap();
         String::from_utf8(buffer[..length].to_vec()).unwrap()
     };
-    let mut child = program()
+    let mut child = agent_command()
         .args(["--bind", "127.0.0.1:0", "--http", "127.0.0.1:0", "--state-dir"])
         .arg(dir.0.join("state"))
         .env("NOTIFY_SOCKET", &path)

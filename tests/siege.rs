@@ -21,12 +21,12 @@ use std::{
 
 use chronik_agent::wire::Key;
 
-use self::attacks::Target;
+use self::attacks::AttackTarget;
 use crate::{
-    awaiting::{now, within},
+    awaiting::{now, poll_until},
     cluster::{addrs, loopback, start, statuses},
     memory,
-    running::{Agent, Dir},
+    running::{AgentProcess, TestDir},
 };
 
 /// The gossip key, for runs that use one.
@@ -36,7 +36,7 @@ pub(crate) const AGENTS: usize = 5;
 
 /// Whether the cluster has a gossip key, and whether the attackers know it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Keys {
+pub(crate) enum AttackKeyMode {
     /// No gossip key: any host that reaches the port can take part.
     None,
     /// The cluster has a gossip key that the attackers do not know.
@@ -47,22 +47,22 @@ pub(crate) enum Keys {
 
 /// One measurement and its limit.
 #[derive(Debug)]
-pub(crate) struct Row {
+pub(crate) struct LimitMeasurement {
     pub(crate) name: &'static str,
     pub(crate) measured: f64,
-    pub(crate) bound: f64,
+    pub(crate) limit: f64,
     pub(crate) unit: &'static str,
 }
 
-impl Row {
+impl LimitMeasurement {
     pub(crate) fn holds(&self) -> bool {
-        self.measured <= self.bound
+        self.measured <= self.limit
     }
 }
 
-impl fmt::Display for Row {
+impl fmt::Display for LimitMeasurement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, measured, bound, unit } = self;
+        let Self { name, measured, limit: bound, unit } = self;
         let verdict = if self.holds() { "" } else { "  EXCEEDED" };
         write!(f, "{name:<46} {measured:>10.1} {bound:>10.1} {unit}{verdict}")
     }
@@ -70,7 +70,7 @@ impl fmt::Display for Row {
 
 /// Observations made during the attack.
 #[derive(Default)]
-struct Seen {
+struct AttackObservations {
     millis: Vec<f64>,
     descriptors: usize,
     dials: f64,
@@ -80,15 +80,15 @@ struct Seen {
 }
 
 /// Attacks a cluster for the given time, and returns the measurements.
-pub(crate) fn besiege(seconds: u64, keys: Keys) -> Vec<Row> {
-    let dir = Dir::new();
-    let agents = cluster(&dir.private("keys", &Key::new(KEY.into()).to_text()), keys);
-    let stolen = (keys == Keys::Stolen).then_some(KEY);
+pub(crate) fn run_attacks(seconds: u64, keys: AttackKeyMode) -> Vec<LimitMeasurement> {
+    let dir = TestDir::new();
+    let agents = cluster(&dir.private_file("keys", &Key::new(KEY.into()).to_text()), keys);
+    let stolen = (keys == AttackKeyMode::Stolen).then_some(KEY);
     let third = UdpSocket::bind((loopback(), 7946)).unwrap();
     third.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
     let third_addr = third.local_addr().unwrap();
     let until = now() + Duration::from_secs(seconds);
-    let [first, second] = [0, 1].map(|number| Target::of(&agents[number], stolen, until));
+    let [first, second] = [0, 1].map(|number| AttackTarget::of(&agents[number], stolen, until));
     let (sent, ended) = (AtomicU64::new(0), Arc::new(AtomicBool::new(false)));
     let counting = {
         let ended = ended.clone();
@@ -98,9 +98,9 @@ pub(crate) fn besiege(seconds: u64, keys: Keys) -> Vec<Row> {
         scope.spawn(|| attacks::datagrams(first, third_addr, &sent));
         scope.spawn(|| attacks::frames(first));
         scope.spawn(|| attacks::frames(second));
-        scope.spawn(|| attacks::knowledge(second));
+        scope.spawn(|| attacks::send_signed_state(second));
         scope.spawn(|| attacks::half_open(first));
-        scope.spawn(|| attacks::answers(first));
+        scope.spawn(|| attacks::serve_malicious_replies(first));
         scope.spawn(|| attacks::joins(first));
         scope.spawn(|| attacks::joins(second));
         scope.spawn(|| attacks::slow_readers(first));
@@ -115,12 +115,12 @@ pub(crate) fn besiege(seconds: u64, keys: Keys) -> Vec<Row> {
     ended.store(true, Ordering::Relaxed);
     let reflected = counting.join().unwrap();
     let still = agents.iter().filter(|agent| agent.log().contains("has been stalled")).count();
-    let (there, gone): (Vec<_>, Vec<_>) = agents.iter().partition(|agent| within_reach(agent));
+    let (there, gone): (Vec<_>, Vec<_>) = agents.iter().partition(|agent| is_responsive(agent));
     let peak = there.iter().map(|agent| memory::peak_kb(agent.pid())).max().unwrap_or_default();
     seen.millis.sort_by(f64::total_cmp);
     let p99 = seen.millis.get(seen.millis.len() * 99 / 100).copied().unwrap_or_default();
     let ratio = reflected as f64 / (sent.load(Ordering::Relaxed) as f64).max(1.0);
-    let row = |name, measured, bound, unit| Row { name, measured, bound, unit };
+    let row = |name, measured, bound, unit| LimitMeasurement { name, measured, limit: bound, unit };
     vec![
         row("Peak resident memory", peak as f64 / 1024.0, 64.0, "MiB"),
         row("File descriptors", seen.descriptors as f64, 256.0, ""),
@@ -135,25 +135,26 @@ pub(crate) fn besiege(seconds: u64, keys: Keys) -> Vec<Row> {
     ]
 }
 
-fn cluster(key_file: &str, keys: Keys) -> Vec<Agent> {
+fn cluster(key_file: &str, keys: AttackKeyMode) -> Vec<AgentProcess> {
     let (addrs, seeds) = addrs(AGENTS);
     let mut flags = vec!["--join", &seeds, "--bootstrap-expect", "5"];
-    if keys != Keys::None {
+    if keys != AttackKeyMode::None {
         flags.extend(["--encrypt-key-file", key_file]);
     }
     let agents: Vec<_> =
         addrs.iter().enumerate().map(|(number, addr)| start(&format!("n{number}"), addr, &flags)).collect();
-    within(Duration::from_secs(60), || {
-        let lists_all =
-            |agent: &Agent| statuses(agent).values().filter(|status| *status == "alive").count() == AGENTS;
+    poll_until(Duration::from_secs(60), || {
+        let lists_all = |agent: &AgentProcess| {
+            statuses(agent).values().filter(|status| *status == "alive").count() == AGENTS
+        };
         agents.iter().all(lists_all).then_some(()).ok_or_else(|| "they do not list each other".to_owned())
     });
     agents
 }
 
 /// Monitors the agents until the deadline.
-fn watch(agents: &[Agent], until: Instant) -> Seen {
-    let mut seen = Seen::default();
+fn watch(agents: &[AgentProcess], until: Instant) -> AttackObservations {
+    let mut seen = AttackObservations::default();
     while now() < until {
         for (number, agent) in agents.iter().enumerate() {
             let open = fs::read_dir(format!("/proc/{}/fd", agent.pid())).map_or(0, Iterator::count);
@@ -173,13 +174,13 @@ fn watch(agents: &[Agent], until: Instant) -> Seen {
     seen
 }
 
-fn metric(agent: &Agent, name: &str) -> f64 {
+fn metric(agent: &AgentProcess, name: &str) -> f64 {
     let text = agent.get("/metrics").body;
     let line = text.lines().find_map(|line| line.strip_prefix(&format!("chronik_agent_{name} ")));
     line.and_then(|value| value.parse().ok()).unwrap_or_default()
 }
 
-fn within_reach(agent: &Agent) -> bool {
+fn is_responsive(agent: &AgentProcess) -> bool {
     let begin = now();
     let answers = || {
         let asked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| agent.get("/livez").status()));

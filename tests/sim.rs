@@ -24,22 +24,22 @@ use std::{
 
 use chronik_agent::{
     bootstrap::NodeRecord,
-    gossip::{Event, Gossip, NoAnswer, Timing, Transmit},
+    gossip::{DialError, Event, Gossip, Timing, Transmit},
     node::ClusterName,
     wire::Keyring,
 };
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use self::{
-    blocked::Blocked,
-    history::History,
-    judge::Judge,
-    log::{Log, Sent},
-    network::{Happening, Network},
-    process::Process,
-    queue::Queue,
-    recorder::Traffic,
-    servers::{Disk, Plan, Server},
+    blocked::BlockedIo,
+    history::MembershipHistory,
+    judge::InvariantChecker,
+    log::{SentPacketKind, TrafficHash},
+    network::{SimEvent, SimNetwork},
+    process::SimProcess,
+    queue::SimEventQueue,
+    recorder::SimTraffic,
+    servers::{SimBootstrapSettings, SimDiskFaults, SimServer},
 };
 use crate::awaiting;
 
@@ -47,43 +47,43 @@ use crate::awaiting;
 const SOCKET_BUFFER: usize = 280;
 
 /// A host, by its number in the world.
-pub(crate) type Node = usize;
+pub(crate) type HostIndex = usize;
 
 /// One host: its disk, which survives a crash, and the process if it runs.
-struct Host {
+struct SimHost {
     name: String,
     addr: SocketAddr,
     cluster: ClusterName,
     seeds: Vec<SocketAddr>,
     disk: Option<NodeRecord>,
     /// Bootstrap settings; `None` if the host runs only gossip.
-    plan: Option<Plan>,
+    bootstrap_settings: Option<SimBootstrapSettings>,
     /// The local server, if it sends heartbeats.
-    server: Option<Server>,
+    server: Option<SimServer>,
     /// Offset of the host's wall clock from the simulation's.
     skew_ms: i64,
-    process: Option<Process>,
+    process: Option<SimProcess>,
     /// Number of the current process, counted over restarts.
     boot: u32,
     /// Input that waits in the sockets while the process is paused.
-    paused: Option<Vec<Happening>>,
+    paused: Option<Vec<SimEvent>>,
     /// Input and output that wait while only the timers of the process run.
-    blocked: Option<Blocked>,
+    blocked: Option<BlockedIo>,
     /// Version of the member list that the history has last taken in.
     seen_index: u64,
     /// Version of the bootstrap and quorum state that the invariant checker last examined.
     decided_index: u64,
     /// Time of the host's next wake-up. Later wake-ups still in the queue are ignored.
-    alarm: Option<Instant>,
+    next_wake: Option<Instant>,
     /// Time at which it last did anything.
     awake_at: Option<Instant>,
     /// Set once the host has sent something that it has not persisted; it then crashes at the end of the turn. Only
     /// used for that injected bug.
-    doomed: bool,
+    crash_after_turn: bool,
 }
 
 /// A simulated network with its hosts and one clock.
-pub(crate) struct World {
+pub(crate) struct Simulation {
     pub(crate) now: Instant,
     start: Instant,
     /// Wall clock at `start`, in milliseconds since 1970.
@@ -92,25 +92,25 @@ pub(crate) struct World {
     /// Gossip keys for processes started from now on.
     pub(crate) keyring: Option<Keyring>,
     /// If set, processes that start from now on are the SWIM engine alone.
-    pub(crate) bare: Option<foca::Config>,
-    pub(crate) network: Network,
+    pub(crate) plain_foca_config: Option<foca::Config>,
+    pub(crate) network: SimNetwork,
     /// Disk fault settings.
-    pub(crate) disk: Disk,
-    hosts: Vec<Host>,
-    by_addr: BTreeMap<SocketAddr, Node>,
-    queue: Queue,
+    pub(crate) disk: SimDiskFaults,
+    hosts: Vec<SimHost>,
+    by_addr: BTreeMap<SocketAddr, HostIndex>,
+    queue: SimEventQueue,
     rng: StdRng,
     /// History of the membership changes that the hosts have published.
-    pub(crate) history: History,
+    pub(crate) history: MembershipHistory,
     /// Everything sent, in order, as a running hash.
-    pub(crate) log: Log,
+    pub(crate) traffic_hash: TrafficHash,
     /// Counts of what was sent.
-    pub(crate) traffic: Traffic,
+    pub(crate) traffic: SimTraffic,
     /// Checker for the safety invariants.
-    pub(crate) judge: Judge,
+    pub(crate) invariants: InvariantChecker,
 }
 
-impl World {
+impl Simulation {
     pub(crate) fn new(seed: u64) -> Self {
         let start = awaiting::now();
         Self {
@@ -119,39 +119,39 @@ impl World {
             unix_ms: 1_700_000_000_000,
             timing: Timing::LAN,
             keyring: None,
-            bare: None,
-            network: Network::default(),
-            disk: Disk::default(),
+            plain_foca_config: None,
+            network: SimNetwork::default(),
+            disk: SimDiskFaults::default(),
             hosts: Vec::new(),
             by_addr: BTreeMap::new(),
-            queue: Queue::default(),
+            queue: SimEventQueue::default(),
             rng: StdRng::seed_from_u64(seed),
-            history: History::default(),
-            log: Log::default(),
-            traffic: Traffic::default(),
-            judge: Judge::default(),
+            history: MembershipHistory::default(),
+            traffic_hash: TrafficHash::default(),
+            traffic: SimTraffic::default(),
+            invariants: InvariantChecker::default(),
         }
     }
 
     /// Adds `count` hosts of one cluster that all know the first as their seed; none runs yet.
-    pub(crate) fn add_hosts(&mut self, count: usize, cluster: &str) -> Vec<Node> {
+    pub(crate) fn add_hosts(&mut self, count: usize, cluster: &str) -> Vec<HostIndex> {
         let first = self.hosts.len();
         let seed = Self::addr_of(first);
         (0..count).map(|_| self.add_host(cluster, vec![seed])).collect()
     }
 
     /// Adds a host that knows `seeds`; it does not run yet.
-    pub(crate) fn add_host(&mut self, cluster: &str, seeds: Vec<SocketAddr>) -> Node {
+    pub(crate) fn add_host(&mut self, cluster: &str, seeds: Vec<SocketAddr>) -> HostIndex {
         let node = self.hosts.len();
         let addr = Self::addr_of(node);
         self.by_addr.insert(addr, node);
-        self.hosts.push(Host {
+        self.hosts.push(SimHost {
             name: format!("n{node}"),
             addr,
             cluster: cluster.parse().unwrap(),
             seeds,
             disk: None,
-            plan: None,
+            bootstrap_settings: None,
             server: None,
             skew_ms: 0,
             process: None,
@@ -160,33 +160,37 @@ impl World {
             blocked: None,
             seen_index: 0,
             decided_index: 0,
-            alarm: None,
+            next_wake: None,
             awake_at: None,
-            doomed: false,
+            crash_after_turn: false,
         });
         node
     }
 
     /// Adds an address that reaches a host, but that the host does not know as its own.
-    pub(crate) fn add_alias(&mut self, node: Node, addr: SocketAddr) {
+    pub(crate) fn add_alias(&mut self, node: HostIndex, addr: SocketAddr) {
         self.by_addr.insert(addr, node);
     }
 
-    pub(crate) fn addr_of(node: Node) -> SocketAddr {
+    pub(crate) fn addr_of(node: HostIndex) -> SocketAddr {
         let [.., high, low] = u32::try_from(node).unwrap().to_be_bytes();
         ([10, 0, high, low], 7946).into()
     }
 
-    pub(crate) fn leave(&mut self, node: Node) {
+    pub(crate) fn leave(&mut self, node: HostIndex) {
         let now = self.now;
         self.hosts[node].process.as_mut().unwrap().leave(now);
         self.drain(node);
     }
 
     /// Calls `input` with the gossip of a running node, and sends what follows from it.
-    pub(crate) fn drive_gossip<R>(&mut self, node: Node, input: impl FnOnce(&mut Gossip, Instant) -> R) -> R {
+    pub(crate) fn drive_gossip<R>(
+        &mut self,
+        node: HostIndex,
+        input: impl FnOnce(&mut Gossip, Instant) -> R,
+    ) -> R {
         let now = self.now;
-        let gossip = self.hosts[node].process.as_mut().and_then(Process::gossip_mut).unwrap();
+        let gossip = self.hosts[node].process.as_mut().and_then(SimProcess::gossip_mut).unwrap();
         let result = input(gossip, now);
         self.drain(node);
         result
@@ -230,57 +234,58 @@ impl World {
             return;
         };
         match &mut self.hosts[node].paused {
-            Some(_) if matches!(happening, Happening::Wake(_)) => self.hosts[node].alarm = None,
-            Some(_) if matches!(happening, Happening::Heartbeat(..)) => self.retry_heartbeat(happening),
+            Some(_) if matches!(happening, SimEvent::Wake(_)) => self.hosts[node].next_wake = None,
+            Some(_) if matches!(happening, SimEvent::Heartbeat(..)) => self.retry_heartbeat(happening),
             Some(waiting) if waiting.len() < SOCKET_BUFFER => waiting.push(happening),
             Some(_) => {}
             None => self.deliver(node, happening),
         }
     }
 
-    fn deliver(&mut self, node: Node, happening: Happening) {
+    fn deliver(&mut self, node: HostIndex, happening: SimEvent) {
         let now = self.now;
         let boot = self.hosts[node].boot;
         let process = self.hosts[node].process.as_mut();
         match happening {
-            Happening::Datagram { from, payload, .. } => {
+            SimEvent::Datagram { from, payload, .. } => {
                 if let Some(process) = process {
                     process.handle_datagram(from, &payload, now);
                 }
             }
-            Happening::Request { from, boot, exchange, frame, .. } => {
+            SimEvent::Request { from, boot, exchange, frame, .. } => {
                 let from_addr = self.hosts[from].addr;
                 let answer = match self.hosts[node].process.as_mut() {
-                    None => Err(NoAnswer::Refused),
+                    None => Err(DialError::Refused),
                     Some(gossip) => {
                         let answer = gossip.handle_request(from_addr, &frame, now);
-                        let sent = if answer.is_some() { Sent::Reply } else { Sent::Close };
-                        self.log_sent(sent, node, from_addr, answer.as_deref().unwrap_or_default());
-                        answer.ok_or_else(|| NoAnswer::Failed("closed without an answer".to_owned()))
+                        let sent =
+                            if answer.is_some() { SentPacketKind::Reply } else { SentPacketKind::Close };
+                        self.hash_packet(sent, node, from_addr, answer.as_deref().unwrap_or_default());
+                        answer.ok_or_else(|| DialError::Failed("closed without an answer".to_owned()))
                     }
                 };
-                let answer = answer.map(|answer| self.with_lie(node, answer));
-                let happening = Happening::Reply { to: from, boot, exchange, answer };
+                let answer = answer.map(|answer| self.forge_coordinate(node, answer));
+                let happening = SimEvent::Reply { to: from, boot, exchange, answer };
                 self.send_stream(node, from, happening);
             }
-            Happening::Reply { boot: asked, exchange, answer, .. } => {
+            SimEvent::Reply { boot: asked, exchange, answer, .. } => {
                 if let Some(process) = process
                     && asked == boot
                 {
                     process.handle_reply(exchange, answer.as_deref().map_err(Clone::clone), now);
                 }
             }
-            Happening::Wake(_) => return self.wake(node),
-            Happening::Heartbeat(_, life) => return self.send_heartbeat(node, life),
+            SimEvent::Wake(_) => return self.wake(node),
+            SimEvent::Heartbeat(_, life) => return self.send_heartbeat(node, life),
         }
         self.drain(node);
     }
 
-    fn wake(&mut self, node: Node) {
+    fn wake(&mut self, node: HostIndex) {
         let now = self.now;
         let host = &mut self.hosts[node];
-        if host.alarm.is_some_and(|alarm| alarm <= now) {
-            host.alarm = None;
+        if host.next_wake.is_some_and(|alarm| alarm <= now) {
+            host.next_wake = None;
         }
         let Some(process) = host.process.as_mut() else {
             return;
@@ -291,20 +296,20 @@ impl World {
         }
         // The timer that caused this wake-up has been postponed.
         let due = process.poll_timeout(now);
-        self.set_alarm(node, due);
+        self.schedule_wake(node, due);
     }
 
-    fn set_alarm(&mut self, node: Node, due: Option<Instant>) {
+    fn schedule_wake(&mut self, node: HostIndex, due: Option<Instant>) {
         let Some(due) = due else { return };
-        let alarm = &mut self.hosts[node].alarm;
+        let alarm = &mut self.hosts[node].next_wake;
         if alarm.is_none_or(|alarm| due < alarm) {
             *alarm = Some(due);
-            self.push(due, Happening::Wake(node));
+            self.push(due, SimEvent::Wake(node));
         }
     }
 
     /// Ends a node's turn: persists its state, sends its output, and records what it publishes.
-    fn drain(&mut self, node: Node) {
+    fn drain(&mut self, node: HostIndex) {
         if !self.save(node) {
             return self.crash(node);
         }
@@ -336,8 +341,8 @@ impl World {
             dials.push(dial);
         }
         let due = gossip.poll_timeout(now);
-        self.note_changes(node);
-        self.note_decision(node);
+        self.record_changes(node);
+        self.check_decision(node);
         if let Some(blocked) = &mut self.hosts[node].blocked {
             blocked.hold(transmits.drain(..), dials.drain(..));
         }
@@ -347,14 +352,14 @@ impl World {
         for dial in dials {
             self.open_stream(node, dial);
         }
-        self.set_alarm(node, due);
+        self.schedule_wake(node, due);
         let host = &mut self.hosts[node];
-        if left | std::mem::take(&mut host.doomed) {
+        if left | std::mem::take(&mut host.crash_after_turn) {
             self.crash(node);
         }
     }
 
-    fn push(&mut self, at: Instant, happening: Happening) {
+    fn push(&mut self, at: Instant, happening: SimEvent) {
         self.queue.push(at.max(self.now), happening);
     }
 }

@@ -13,28 +13,29 @@ use std::{
 /// serialisation formats.
 const CORE: &str = "src/core/";
 /// Names forbidden in the core: sockets, files and the environment.
-const IMPURE: &[&str] =
+const FORBIDDEN_IN_CORE: &[&str] =
     &["tokio", "UdpSocket", "TcpStream", "TcpListener", "UnixStream", "UnixListener", "fs", "env"];
 /// Functions that read a clock.
 const CLOCKS: &[&str] = &["Instant::now", "SystemTime::now", "Utc::now", "Timestamp::now", "Zoned::now"];
 /// Names forbidden in the HTTP layer, which only reads snapshots and sends commands.
-const BELOW_HTTP: &[&str] = &["gossip", "foca", "transport"];
+const FORBIDDEN_IN_HTTP: &[&str] = &["gossip", "foca", "transport"];
 /// The only module whose code may name foca, including its submodules.
 const SWIM: &str = "src/core/gossip/swim";
 /// Names forbidden in providers, which only return addresses and how long they are valid.
-const ABOVE_PROVIDERS: &[&str] = &["chronik_agent", "NodeId", "Membership", "Quorum"];
+const FORBIDDEN_IN_PROVIDERS: &[&str] = &["chronik_agent", "NodeId", "Membership", "Quorum"];
 /// Forbidden module names, which say nothing about their contents.
-const EMPTY_NAMES: &[&str] = &["utils", "util", "helpers", "common", "types", "handlers", "misc", "mod"];
+const GENERIC_MODULE_NAMES: &[&str] =
+    &["utils", "util", "helpers", "common", "types", "handlers", "misc", "mod"];
 /// Limit on the lines of a file, without its tests. Split a file by responsibility, not to fit this limit.
 const MAX_LINES: usize = 800;
 /// Maximum number of files that may hold one type's inherent `impl` blocks.
-const MOST_FILES: usize = 2;
+const MAX_IMPL_FILES: usize = 2;
 /// Maximum number of fields in a struct.
-const MOST_FIELDS: usize = 16;
+const MAX_FIELDS: usize = 16;
 /// Plain data structs that may exceed the field limit: each field is a flag, a setting or an output column.
 const PLAIN_DATA: &[&str] = &["Draft", "Member", "Myself", "Settings"];
 /// Components of the state machines, by file and type name, whose fields must be private.
-const PARTS: &[(&str, &str)] = &[
+const COMPONENTS: &[(&str, &str)] = &[
     ("src/core/gossip/swim/foca_adapter.rs", "Engine"),
     ("src/core/gossip/roster.rs", "Roster"),
     ("src/core/gossip/roster/entries.rs", "Entries"),
@@ -71,7 +72,7 @@ const MAY_SLEEP: &[(&str, &str)] = &[("tests/awaiting.rs", "between two looks, w
 /// Attributes that mark code built only for tests and fuzzers.
 const TEST_ATTRIBUTES: [&str; 2] = ["#[cfg(test)]", "#[cfg(any(test, fuzzing))]"];
 /// Crates that must have no import cycles between files, by the directory of their `lib.rs`.
-const WITHOUT_CIRCLES: &[&str] = &["providers/src", "src/core", "src"];
+const ACYCLIC_CRATES: &[&str] = &["providers/src", "src/core", "src"];
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -142,9 +143,9 @@ fn code(text: &str) -> String {
         } else if rest.starts_with("/*") {
             rest.find("*/").map_or(rest.len(), |end| end + 2)
         } else if next == '"' {
-            quoted(rest)
+            quoted_literal_len(rest)
         } else if rest.starts_with("r\"") || rest.starts_with("r#") {
-            raw(rest)
+            raw_literal_len(rest)
         } else if rest.starts_with("'\"'") {
             3
         } else if rest.starts_with("'\\") {
@@ -164,7 +165,7 @@ fn code(text: &str) -> String {
 }
 
 /// Returns the length of the quoted literal at the start of `text`.
-fn quoted(text: &str) -> usize {
+fn quoted_literal_len(text: &str) -> usize {
     let mut escaped = false;
     for (at, character) in text.char_indices().skip(1) {
         match character {
@@ -178,7 +179,7 @@ fn quoted(text: &str) -> usize {
 }
 
 /// Returns the length of the raw string or raw identifier at the start of `text`.
-fn raw(text: &str) -> usize {
+fn raw_literal_len(text: &str) -> usize {
     let hashes = text[1..].bytes().take_while(|byte| *byte == b'#').count();
     if !text[1 + hashes..].starts_with('"') {
         return 1 + hashes;
@@ -196,7 +197,7 @@ fn without_tests(text: &str) -> &str {
 }
 
 /// Returns the entries of `forbidden` that occur in the code as whole words. `env!` does not match `env`.
-fn words<'a>(text: &str, forbidden: &[&'a str]) -> Vec<&'a str> {
+fn find_words<'a>(text: &str, forbidden: &[&'a str]) -> Vec<&'a str> {
     let code = code(text);
     let stands = |word: &&&str| {
         code.match_indices(**word).any(|(at, _)| {
@@ -212,7 +213,7 @@ fn words<'a>(text: &str, forbidden: &[&'a str]) -> Vec<&'a str> {
 fn impure(text: &str) -> Vec<&str> {
     let text = without_tests(text);
     let code = code(text);
-    words(text, IMPURE)
+    find_words(text, FORBIDDEN_IN_CORE)
         .into_iter()
         .chain(CLOCKS.iter().copied().filter(|clock| code.contains(clock)))
         .collect()
@@ -221,29 +222,29 @@ fn impure(text: &str) -> Vec<&str> {
 /// Returns true if a file outside the SWIM module names foca in its code or its tests.
 fn leaks_foca(path: &str, text: &str) -> bool {
     let is_swim = path.strip_prefix(SWIM).is_some_and(|rest| rest == ".rs" || rest.starts_with('/'));
-    !is_swim && !words(text, &["foca"]).is_empty()
+    !is_swim && !find_words(text, &["foca"]).is_empty()
 }
 
 fn sleeps(text: &str) -> bool {
     code(text).contains("sleep(")
 }
 
-fn has_purpose(text: &str) -> bool {
+fn has_module_doc(text: &str) -> bool {
     text.starts_with("//! ")
 }
 
-fn is_longer(text: &str, most: usize) -> bool {
-    without_tests(text).lines().count() > most
+fn exceeds_line_limit(text: &str, max: usize) -> bool {
+    without_tests(text).lines().count() > max
 }
 
-fn is_noun(path: &str) -> bool {
+fn has_specific_name(path: &str) -> bool {
     let name = Path::new(path).file_stem().unwrap().to_string_lossy();
-    !EMPTY_NAMES.contains(&name.as_ref())
+    !GENERIC_MODULE_NAMES.contains(&name.as_ref())
 }
 
 /// Returns the dependencies that lack an explanatory comment above them. Workspace dependencies are explained in the
 /// workspace manifest.
-fn unexplained(manifest: &str) -> Vec<&str> {
+fn uncommented_dependencies(manifest: &str) -> Vec<&str> {
     let mut found = Vec::new();
     let (mut dependencies, mut above) = (false, "");
     for line in manifest.lines() {
@@ -270,17 +271,17 @@ fn is_source(path: &str) -> bool {
 }
 
 #[track_caller]
-fn none(found: Vec<String>, rule: &str) {
+fn assert_no_violations(found: Vec<String>, rule: &str) {
     assert!(found.is_empty(), "{rule}:\n{}", found.join("\n"));
 }
 
 #[test]
-fn the_core_knows_no_runtime_no_socket_no_file_no_environment_and_no_clock() {
+fn core_uses_no_runtime_socket_file_environment_or_clock() {
     let files = without_test_modules(files(".rs")).into_iter().filter(|(path, _)| path.starts_with(CORE));
     let found = files.flat_map(|(path, text)| {
         impure(&text).into_iter().map(|word| format!("{path}: {word}")).collect::<Vec<_>>()
     });
-    none(found.collect(), "told the time and the dice, and nothing else");
+    assert_no_violations(found.collect(), "told the time and the dice, and nothing else");
     assert_eq!(impure("use std::{fs, net::UdpSocket};"), ["UdpSocket", "fs"]);
     assert_eq!(
         impure("fn f() { tokio::spawn(x); let t = std::time::Instant::now(); }"),
@@ -293,20 +294,23 @@ fn the_core_knows_no_runtime_no_socket_no_file_no_environment_and_no_clock() {
 }
 
 #[test]
-fn the_api_knows_no_gossip() {
+fn http_layer_does_not_use_gossip() {
     let files =
         without_test_modules(files(".rs")).into_iter().filter(|(path, _)| path.starts_with("src/http"));
-    let found = files.filter(|(_, text)| !words(without_tests(text), BELOW_HTTP).is_empty());
-    none(found.map(|(path, _)| path).collect(), "http shows snapshots");
-    assert_eq!(words("use crate::{api, gossip::Peer};", BELOW_HTTP), ["gossip"]);
-    assert_eq!(words("use crate::config::gossip_addr; // gossip", BELOW_HTTP), [""; 0]);
+    let found = files.filter(|(_, text)| !find_words(without_tests(text), FORBIDDEN_IN_HTTP).is_empty());
+    assert_no_violations(found.map(|(path, _)| path).collect(), "http shows snapshots");
+    assert_eq!(find_words("use crate::{api, gossip::Peer};", FORBIDDEN_IN_HTTP), ["gossip"]);
+    assert_eq!(find_words("use crate::config::gossip_addr; // gossip", FORBIDDEN_IN_HTTP), [""; 0]);
 }
 
 #[test]
 fn only_the_swim_module_names_foca() {
     let files = files(".rs").into_iter().filter(|(path, _)| path.starts_with("src/"));
     let found = files.filter(|(path, text)| leaks_foca(path, text));
-    none(found.map(|(path, _)| path).collect(), "use the types of gossip::swim instead of foca's");
+    assert_no_violations(
+        found.map(|(path, _)| path).collect(),
+        "use the types of gossip::swim instead of foca's",
+    );
     assert!(leaks_foca("src/core/gossip/peer.rs", "impl foca::Identity for Peer {}"));
     assert!(leaks_foca("src/core/gossip/swimming.rs", "use foca as engine;"));
     assert!(!leaks_foca("src/core/gossip/swim/foca_adapter.rs", "use foca::Foca;"));
@@ -314,21 +318,24 @@ fn only_the_swim_module_names_foca() {
 }
 
 #[test]
-fn providers_know_no_node_no_cluster_and_no_quorum() {
+fn providers_do_not_use_node_cluster_or_quorum_types() {
     let files = files(".rs").into_iter().filter(|(path, _)| path.starts_with("providers/src/"));
-    let found = files.filter(|(_, text)| !words(text, ABOVE_PROVIDERS).is_empty());
-    none(found.map(|(path, _)| path).collect(), "a provider returns addresses");
-    assert_eq!(words("use chronik_agent::node;", ABOVE_PROVIDERS), ["chronik_agent"]);
+    let found = files.filter(|(_, text)| !find_words(text, FORBIDDEN_IN_PROVIDERS).is_empty());
+    assert_no_violations(found.map(|(path, _)| path).collect(), "a provider returns addresses");
+    assert_eq!(find_words("use chronik_agent::node;", FORBIDDEN_IN_PROVIDERS), ["chronik_agent"]);
 }
 
 #[test]
-fn no_file_imports_itself_by_way_of_others() {
+fn no_import_cycles() {
     let files = without_compat(without_test_modules(files(".rs")));
-    let found = WITHOUT_CIRCLES.iter().flat_map(|folder| imports::circles(folder, &files));
-    none(found.collect(), "imports point downwards: what both need belongs into a file below both");
+    let found = ACYCLIC_CRATES.iter().flat_map(|folder| imports::find_cycles(folder, &files));
+    assert_no_violations(
+        found.collect(),
+        "imports point downwards: what both need belongs into a file below both",
+    );
     let [a, b] = [("x/a.rs", "use crate::b::B;"), ("x/b.rs", "use super::a::A;")]
         .map(|(path, text)| (path.to_owned(), text.to_owned()));
-    assert_eq!(imports::circles("x", &[a, b]), ["x/a.rs imports x/b.rs; x/b.rs imports x/a.rs"]);
+    assert_eq!(imports::find_cycles("x", &[a, b]), ["x/a.rs imports x/b.rs; x/b.rs imports x/a.rs"]);
 }
 
 /// Returns the non-test files under `src`.
@@ -338,39 +345,54 @@ fn sources() -> Vec<(String, String)> {
 }
 
 #[test]
-fn a_type_stands_in_two_files_at_most_and_has_sixteen_fields_at_most() {
+fn types_respect_file_and_field_limits() {
     let files = sources();
-    none(ownership::spread(&files, MOST_FILES), "the type is too large, not the file: cut it into owners");
-    none(ownership::large(&files, MOST_FIELDS, PLAIN_DATA), "group the fields that change together");
+    assert_no_violations(
+        ownership::find_spread_types(&files, MAX_IMPL_FILES),
+        "the type is too large, not the file: cut it into owners",
+    );
+    assert_no_violations(
+        ownership::find_large_structs(&files, MAX_FIELDS, PLAIN_DATA),
+        "group the fields that change together",
+    );
 }
 
 #[test]
-fn nobody_reaches_into_a_part() {
-    none(ownership::reachable(&sources(), PARTS), "a part has private fields, and answers questions");
+fn component_fields_are_private() {
+    assert_no_violations(
+        ownership::find_exposed_fields(&sources(), COMPONENTS),
+        "a part has private fields, and answers questions",
+    );
 }
 
 #[test]
-fn imports_follow_the_documented_layers() {
+fn imports_follow_documented_layers() {
     let page = fs::read_to_string(root().join("src/ARCHITECTURE.md")).unwrap();
-    none(
-        layers::upward(&layers::parse(&page), &sources()),
+    assert_no_violations(
+        layers::find_layer_violations(&layers::parse(&page), &sources()),
         "import only from lower layers of src/ARCHITECTURE.md",
     );
 }
 
 #[test]
-fn a_file_says_first_what_it_is_for() {
-    let found = files(".rs").into_iter().filter(|(_, text)| !has_purpose(text));
-    none(found.map(|(path, _)| path).collect(), "the first line of a file begins with `//! `");
-    assert!(!has_purpose("use std::fs;\n//! Late."));
+fn files_start_with_module_doc() {
+    let found = files(".rs").into_iter().filter(|(_, text)| !has_module_doc(text));
+    assert_no_violations(
+        found.map(|(path, _)| path).collect(),
+        "the first line of a file begins with `//! `",
+    );
+    assert!(!has_module_doc("use std::fs;\n//! Late."));
 }
 
 #[test]
-fn no_file_exceeds_the_line_limit() {
+fn no_file_exceeds_line_limit() {
     let files = without_test_modules(files(".rs")).into_iter().filter(|(path, _)| is_source(path));
-    let found = files.filter(|(_, text)| is_longer(text, MAX_LINES));
-    none(found.map(|(path, _)| path).collect(), "a file has 800 lines at most, without its tests");
-    let too_long = |text: &str| is_longer(text, MAX_LINES);
+    let found = files.filter(|(_, text)| exceeds_line_limit(text, MAX_LINES));
+    assert_no_violations(
+        found.map(|(path, _)| path).collect(),
+        "a file has 800 lines at most, without its tests",
+    );
+    let too_long = |text: &str| exceeds_line_limit(text, MAX_LINES);
     let long = "let x = 1;\n".repeat(MAX_LINES);
     assert!(!too_long(&long) && too_long(&format!("{long}{long}")));
     assert!(!too_long(&format!("{long}\n#[cfg(test)]\nmod tests {{\n{long}}}")));
@@ -381,36 +403,46 @@ fn no_file_exceeds_the_line_limit() {
 }
 
 #[test]
-fn a_file_is_a_noun() {
-    let found = files(".rs").into_iter().filter(|(path, _)| !is_noun(path));
-    none(found.map(|(path, _)| path).collect(), "a file is named for what is inside");
-    assert!(!is_noun("src/utils.rs") && !is_noun("src/gossip/mod.rs") && is_noun("src/mode.rs"));
+fn module_names_are_not_generic() {
+    let found = files(".rs").into_iter().filter(|(path, _)| !has_specific_name(path));
+    assert_no_violations(found.map(|(path, _)| path).collect(), "a file is named for what is inside");
+    assert!(
+        !has_specific_name("src/utils.rs")
+            && !has_specific_name("src/gossip/mod.rs")
+            && has_specific_name("src/mode.rs")
+    );
 }
 
 #[test]
-fn tests_wait_on_the_thing_itself() {
+fn tests_do_not_sleep() {
     let files = files(".rs").into_iter();
     let may = |path: &str| MAY_SLEEP.iter().any(|(allowed, _)| *allowed == path);
     let found = files.filter(|(path, text)| !may(path) && sleeps(tests_of(path, text)));
-    none(found.map(|(path, _)| path).collect(), "a test waits with `awaiting::within`");
+    assert_no_violations(found.map(|(path, _)| path).collect(), "a test waits with `awaiting::within`");
     assert!(sleeps("thread::sleep(SECOND);") && sleeps("tokio::time::sleep(x).await"));
     assert!(!sleeps("// no sleep(\nlet asleep = \"sleep(\";"));
 }
 
 #[test]
-fn a_dependency_says_what_for() {
+fn dependencies_have_explanatory_comments() {
     let manifests = files("Cargo.toml");
     let own = [("Cargo.toml".to_owned(), fs::read_to_string(root().join("Cargo.toml")).unwrap())];
     let found = own.into_iter().chain(manifests).flat_map(|(path, text)| {
-        unexplained(&text).into_iter().map(|name| format!("{path}: {name}")).collect::<Vec<_>>()
+        uncommented_dependencies(&text).into_iter().map(|name| format!("{path}: {name}")).collect::<Vec<_>>()
     });
-    none(found.collect(), "the line above a dependency says what for");
-    assert_eq!(unexplained("[dependencies]\n# For x.\na = \"1\"\nb = \"1\"\n[features]\nc = []"), ["b"]);
-    assert_eq!(unexplained("[dev-dependencies]\na.workspace = true\n\nb = { version = \"1\" }"), ["b"]);
+    assert_no_violations(found.collect(), "the line above a dependency says what for");
+    assert_eq!(
+        uncommented_dependencies("[dependencies]\n# For x.\na = \"1\"\nb = \"1\"\n[features]\nc = []"),
+        ["b"]
+    );
+    assert_eq!(
+        uncommented_dependencies("[dev-dependencies]\na.workspace = true\n\nb = { version = \"1\" }"),
+        ["b"]
+    );
 }
 
 /// Returns the `file::test` references in `page` that name no existing test.
-fn tests_that_are_not_there(page: &str, text_of: impl Fn(&str) -> Option<String>) -> Vec<String> {
+fn missing_tests(page: &str, text_of: impl Fn(&str) -> Option<String>) -> Vec<String> {
     let quoted = page.split('`').skip(1).step_by(2);
     let is_there = |name: &str| {
         let Some((file, test)) = name.rsplit_once("::") else { return false };
@@ -421,19 +453,19 @@ fn tests_that_are_not_there(page: &str, text_of: impl Fn(&str) -> Option<String>
 }
 
 #[test]
-fn every_pitfall_has_the_tests_that_its_table_names() {
+fn tests_named_for_each_foca_workaround_exist() {
     let text_of = |file: &str| fs::read_to_string(root().join(format!("tests/{file}.rs"))).ok();
     let guards = text_of("guards").unwrap();
     let lines: Vec<_> = guards.lines().take_while(|line| line.starts_with("//!")).collect();
     let rows: Vec<_> = lines.into_iter().filter(|line| line.contains('`')).collect();
     assert_eq!(rows.len(), 10, "ten pitfalls");
-    none(tests_that_are_not_there(&rows.concat(), text_of), "a pitfall has a test");
+    assert_no_violations(missing_tests(&rows.concat(), text_of), "a pitfall has a test");
     let one = |_: &str| Some("#[test]\nfn it_holds() {\n}".to_owned());
-    assert_eq!(tests_that_are_not_there("`a::it_holds`, `a::it_breaks`, `b`", one), ["a::it_breaks", "b"]);
+    assert_eq!(missing_tests("`a::it_holds`, `a::it_breaks`, `b`", one), ["a::it_breaks", "b"]);
 }
 
 /// Returns the suites in `tests/nightly` that have no table row in `page`.
-fn without_row<'a>(script: &'a str, page: &str) -> Vec<&'a str> {
+fn suites_without_row<'a>(script: &'a str, page: &str) -> Vec<&'a str> {
     let parts = script.lines().find_map(|line| line.strip_prefix("parts=(")?.strip_suffix(')'));
     let has_row = |part: &str| page.lines().any(|line| line.starts_with(&format!("| `{part}` |")));
     parts.unwrap().split(' ').filter(|part| !has_row(part)).collect()
@@ -443,13 +475,13 @@ fn without_row<'a>(script: &'a str, page: &str) -> Vec<&'a str> {
 fn every_nightly_part_is_documented() {
     let read = |file| fs::read_to_string(root().join(file)).unwrap();
     let (script, page) = (read("tests/nightly"), read("CONTRIBUTING.md"));
-    let found = without_row(&script, &page).into_iter().map(str::to_owned);
-    none(found.collect(), "describe each part of tests/nightly in CONTRIBUTING.md");
-    assert_eq!(without_row("x\nparts=(a b)\n", "| `a` | x |"), ["b"]);
+    let found = suites_without_row(&script, &page).into_iter().map(str::to_owned);
+    assert_no_violations(found.collect(), "describe each part of tests/nightly in CONTRIBUTING.md");
+    assert_eq!(suites_without_row("x\nparts=(a b)\n", "| `a` | x |"), ["b"]);
 }
 
 #[test]
-fn comments_and_quotations_are_no_code() {
+fn comments_and_literals_are_stripped_from_code() {
     assert_eq!(code("a /* b\n */ c // d\ne"), "a \n c \ne");
     assert_eq!(code(r##"f("a\"b", r#"c"d"#, '"', '\'', 'x')"##), "f(, , , , 'x')");
 }

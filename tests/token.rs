@@ -7,23 +7,24 @@ use std::{
     process::Stdio,
 };
 
-use crate::running::{Agent, Dir, Ended, Response, program, request, run};
+use crate::running::{AgentProcess, CliOutput, RawHttpResponse, TestDir, agent_command, request, run};
 
 const TOKEN: &str = "correct-horse-battery-staple";
 
-fn write_token(dir: &Dir, mode: u32) -> String {
+fn write_token(dir: &TestDir, mode: u32) -> String {
     let path = dir.file("token", &format!("{TOKEN}\n"));
     fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
     path
 }
 
 /// Starts an agent with a token, a loopback listener and a public listener. Also returns the public listener's port.
-fn start_guarded(more: &[&str]) -> (Agent, u16) {
-    let dir = Dir::new();
+fn start_with_token(more: &[&str]) -> (AgentProcess, u16) {
+    let dir = TestDir::new();
     write_token(&dir, 0o600);
     let own = ["--bind", "127.0.0.1:0", "--node-name", "box", "--http", "127.0.0.1:0", "--http", "0.0.0.0:0"];
-    let agent = Agent::launch(dir, &[own.as_slice(), &["--http-token-file", "DIR/token"], more].concat());
-    let port = crate::awaiting::within(std::time::Duration::from_secs(30), || {
+    let agent =
+        AgentProcess::launch(dir, &[own.as_slice(), &["--http-token-file", "DIR/token"], more].concat());
+    let port = crate::awaiting::poll_until(std::time::Duration::from_secs(30), || {
         let log = agent.log();
         let port = log.split_once("http://0.0.0.0:").and_then(|(_, rest)| rest.split_once(['\n', '"']));
         port.map(|(port, _)| port.trim().parse().unwrap()).ok_or(log)
@@ -32,7 +33,7 @@ fn start_guarded(more: &[&str]) -> (Agent, u16) {
 }
 
 /// Sends a request: its first line, then more headers.
-fn ask(port: u16, head: &str) -> Response {
+fn send_request(port: u16, head: &str) -> RawHttpResponse {
     let (line, more) = head.split_once('\n').unwrap_or((head, ""));
     let head = format!("{line} HTTP/1.1\r\nHost: localhost\r\n{more}");
     request(&mut TcpStream::connect(("127.0.0.1", port)).unwrap(), &head, "")
@@ -43,14 +44,14 @@ fn with_token(head: &str, token: &str) -> String {
 }
 
 #[test]
-fn an_address_for_others_wants_a_token_file() {
+fn non_loopback_api_requires_token_file() {
     let ended = run(["--check", "--bind", "127.0.0.1:0", "--http", "0.0.0.0:7000"]);
     let expected = "chronik-agent: --http 0.0.0.0:7000 is not a loopback address, so other hosts could make changes \
                     without a token: give --http-token-file FILE, or listen on 127.0.0.1:7000 or unix:PATH\n";
-    assert_eq!(ended, Ended::failed(64, expected));
-    let dir = Dir::new();
+    assert_eq!(ended, CliOutput::failed(64, expected));
+    let dir = TestDir::new();
     let file = write_token(&dir, 0o644);
-    let Ended { code, error, .. } =
+    let CliOutput { code, stderr: error, .. } =
         run(["--check", "--bind", "127.0.0.1:0", "--http", "[::]:7000", "--http-token-file", &file]);
     let expected = format!(
         "chronik-agent: --http-token-file {file}: others can read or change it (mode 0644): chmod 640 or 600; for a Kubernetes secret \
@@ -60,40 +61,40 @@ fn an_address_for_others_wants_a_token_file() {
 }
 
 #[test]
-fn changes_need_the_token_and_from_elsewhere_reading_does_too() {
-    let (agent, port) = start_guarded(&[]);
+fn writes_and_remote_reads_require_token() {
+    let (agent, port) = start_with_token(&[]);
     let here = agent.http.port();
     let detail = "this request needs the token in the agent's --http-token-file: send `Authorization: Bearer TOKEN`, or run \
                   the command with --http-token-file FILE";
     let refused = [
-        ask(here, "POST /v1/leave"),
-        ask(here, &with_token("POST /v1/leave", "correct-horse-battery-stapl")),
-        ask(here, "PUT /v1/nothing"),
-        ask(port, "GET /v1/members"),
-        ask(port, "GET /metrics"),
-        ask(port, "GET /ui"),
-        ask(port, "GET //livez"),
-        ask(port, &with_token("GET /v1/members", "correct-horse-battery-staplf")),
+        send_request(here, "POST /v1/leave"),
+        send_request(here, &with_token("POST /v1/leave", "correct-horse-battery-stapl")),
+        send_request(here, "PUT /v1/nothing"),
+        send_request(port, "GET /v1/members"),
+        send_request(port, "GET /metrics"),
+        send_request(port, "GET /ui"),
+        send_request(port, "GET //livez"),
+        send_request(port, &with_token("GET /v1/members", "correct-horse-battery-staplf")),
     ];
-    for answer in refused {
-        assert_eq!(answer.header("www-authenticate"), "Bearer realm=\"chronik-agent\"");
-        assert_eq!(answer.problem(), (401, detail.to_owned()));
+    for response in refused {
+        assert_eq!(response.header("www-authenticate"), "Bearer realm=\"chronik-agent\"");
+        assert_eq!(response.problem(), (401, detail.to_owned()));
     }
     for path in ["GET /livez", "GET /readyz"] {
-        assert_eq!(ask(port, path).status(), 200, "{path}");
+        assert_eq!(send_request(port, path).status(), 200, "{path}");
     }
-    assert_eq!(ask(here, "GET /v1/members").status(), 200);
-    assert_eq!(ask(port, &with_token("GET /v1/members", TOKEN)).status(), 200);
+    assert_eq!(send_request(here, "GET /v1/members").status(), 200);
+    assert_eq!(send_request(port, &with_token("GET /v1/members", TOKEN)).status(), 200);
     // A cross-origin request is rejected before its token is checked.
     let page = format!("{}Origin: http://evil.example\r\n", with_token("GET /v1/members", TOKEN));
-    assert_eq!(ask(port, &page).status(), 403);
+    assert_eq!(send_request(port, &page).status(), 403);
 }
 
 #[test]
-fn the_command_line_brings_the_token() {
-    let (mut agent, port) = start_guarded(&[]);
+fn cli_sends_token() {
+    let (mut agent, port) = start_with_token(&[]);
     let at = format!("--http=127.0.0.1:{port}");
-    let Ended { code, error, .. } = run(["members", &at]);
+    let CliOutput { code, stderr: error, .. } = run(["members", &at]);
     assert!(
         code == 1 && error.contains("refused /v1/members: this request needs the token"),
         "{code} {error}"
@@ -101,17 +102,17 @@ fn the_command_line_brings_the_token() {
     let file = agent.dir.0.join("token").display().to_string();
     assert_eq!(run(["members", &at, "--http-token-file", &file]).code, 0);
     assert_eq!(run(["health", &at]).code, 0);
-    let mut leave = program();
+    let mut leave = agent_command();
     leave.args(["leave", &at]).env("CHRONIK_AGENT_HTTP_TOKEN_FILE", &file).stdout(Stdio::null());
     assert!(leave.status().unwrap().success());
-    assert_eq!(agent.wait_for_end(), 0);
+    assert_eq!(agent.wait_for_exit(), 0);
 }
 
 #[test]
-fn no_secret_is_in_anything_that_the_agent_says() {
-    let (agent, port) = start_guarded(&["--log-level", "trace", "--log-format", "text"]);
+fn agent_output_never_contains_token() {
+    let (agent, port) = start_with_token(&["--log-level", "trace", "--log-format", "text"]);
     let file = agent.dir.0.join("token").display().to_string();
-    let mut said = vec![fs::read_to_string(format!("/proc/{}/cmdline", agent.pid())).unwrap()];
+    let mut message = vec![fs::read_to_string(format!("/proc/{}/cmdline", agent.pid())).unwrap()];
     let paths = ["members", "self", "quorum", "bootstrap", "discovery", "info", "nothing"]
         .map(|name| format!("/v1/{name}"));
     for path in paths.iter().map(String::as_str).chain(["/metrics", "/ui", "/livez", "/readyz"]) {
@@ -120,26 +121,26 @@ fn no_secret_is_in_anything_that_the_agent_says() {
             with_token(&format!("GET {path}"), TOKEN),
             with_token(&format!("POST {path}"), TOKEN),
         ] {
-            let answer = ask(port, &head);
-            said.push(answer.body);
+            let response = send_request(port, &head);
+            message.push(response.body);
         }
     }
     // Commands that use the token, correctly and incorrectly.
     for args in
         [["members", "--http-token-file"], ["leave", "--http-token-file"], ["--check", "--http-token-file"]]
     {
-        let Ended { out, error, .. } =
+        let CliOutput { stdout: out, stderr: error, .. } =
             run(args.into_iter().chain([file.as_str(), &format!("--http=127.0.0.1:{port}")]));
-        said.extend([out, error]);
+        message.extend([out, error]);
     }
     for broken in [format!("{TOKEN}\n{TOKEN}"), format!("{TOKEN} {TOKEN}"), format!("{TOKEN}\u{e9}")] {
         fs::write(&file, broken).unwrap();
-        let Ended { code, out, error } = run(["members", "--http-token-file", &file]);
+        let CliOutput { code, stdout: out, stderr: error } = run(["members", "--http-token-file", &file]);
         assert_eq!(code, 64, "{error}");
-        said.extend([out, error]);
+        message.extend([out, error]);
     }
-    said.push(agent.log());
-    for text in &said {
+    message.push(agent.log());
+    for text in &message {
         assert!(!text.contains(TOKEN), "{text}");
     }
 }

@@ -13,7 +13,7 @@ use chronik_agent::{
 
 use crate::{
     environment,
-    sim::{Node, World},
+    sim::{HostIndex, Simulation},
 };
 
 const GOLDEN: &str = "tests/golden/traffic.txt";
@@ -30,7 +30,7 @@ fn traffic_for_fixed_seeds_is_unchanged() {
             ("bootstrap", bootstrap(seed)),
         ];
         for (name, world) in runs {
-            let (datagrams, hash) = (world.traffic.datagrams, world.log.hash());
+            let (datagrams, hash) = (world.traffic.datagrams, world.traffic_hash.hash());
             writeln!(actual, "{name}, seed {seed}: {datagrams} datagrams, hash {hash:016x}").unwrap();
         }
     }
@@ -48,8 +48,8 @@ fn traffic_for_fixed_seeds_is_unchanged() {
 }
 
 /// Runs seven members through packet loss, a crash, a restart, a partition, a pause, a leave and reaping.
-fn gossip(seed: u64, keyring: Option<Keyring>) -> World {
-    let mut world = World::new(seed);
+fn gossip(seed: u64, keyring: Option<Keyring>) -> Simulation {
+    let mut world = Simulation::new(seed);
     world.keyring = keyring;
     world.timing.reap_left = 5 * SECOND;
     world.network.loss = 0.1;
@@ -67,7 +67,7 @@ fn gossip(seed: u64, keyring: Option<Keyring>) -> World {
     world.cut(&nodes[..4], &nodes[4..]);
     await_status(&mut world, &nodes[..4], 4, MemberStatus::Failed);
     world.run_for(5 * SECOND);
-    world.mend();
+    world.heal();
     converge(&mut world, &nodes);
 
     world.pause(6);
@@ -83,22 +83,22 @@ fn gossip(seed: u64, keyring: Option<Keyring>) -> World {
 }
 
 /// Bootstraps a cluster of three servers under packet loss.
-fn bootstrap(seed: u64) -> World {
-    let mut world = World::new(seed);
+fn bootstrap(seed: u64) -> Simulation {
+    let mut world = Simulation::new(seed);
     world.network.loss = 0.05;
     let nodes = world.add_servers(3, 3);
-    world.found(&nodes, 60 * SECOND);
+    world.bootstrap(&nodes, 60 * SECOND);
     world
 }
 
 #[track_caller]
-fn converge(world: &mut World, nodes: &[Node]) {
+fn converge(world: &mut Simulation, nodes: &[HostIndex]) {
     let took = world.run_until(60 * SECOND, |world| world.all_agree(nodes));
     assert!(took.is_some(), "the members did not converge");
 }
 
 #[track_caller]
-fn await_status(world: &mut World, observers: &[Node], subject: Node, status: MemberStatus) {
-    let took = world.run_until(60 * SECOND, |world| world.all_say(observers, subject, status));
+fn await_status(world: &mut Simulation, observers: &[HostIndex], subject: HostIndex, status: MemberStatus) {
+    let took = world.run_until(60 * SECOND, |world| world.all_report_status(observers, subject, status));
     assert!(took.is_some(), "node {subject} did not become {status:?}");
 }

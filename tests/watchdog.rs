@@ -4,13 +4,13 @@
 use std::process::Command;
 
 use crate::{
-    awaiting::within,
+    awaiting::poll_until,
     cluster::{addrs, start},
-    running::{Ended, run},
+    running::{CliOutput, run},
 };
 
 #[test]
-fn an_agent_that_hangs_on_its_disk_ends_and_founds_when_it_is_started_again() {
+fn agent_stalled_on_disk_exits_and_bootstraps_after_restart() {
     let (addrs, seeds) = addrs(2);
     let flags = ["--join", &seeds, "--bootstrap-expect", "2"];
     let mut stuck = start("stuck", &addrs[0], &flags);
@@ -18,15 +18,16 @@ fn an_agent_that_hangs_on_its_disk_ends_and_founds_when_it_is_started_again() {
     let pipe = stuck.dir.0.join("state/.node.json.chronik-agent");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     let other = start("other", &addrs[1], &flags);
-    assert_eq!(stuck.wait_for_end(), 1, "it runs on");
+    assert_eq!(stuck.wait_for_exit(), 1, "it runs on");
     let log = stuck.log();
     assert!(log.contains("the agent's event loop has been stalled for 8 s"), "{log}");
     std::fs::remove_file(pipe).unwrap();
     stuck.restart();
     for agent in [&stuck, &other] {
-        within(std::time::Duration::from_secs(30), || {
-            let Ended { out: said, .. } = run(["bootstrap", &agent.at(), "--format", "json"]);
-            if said.contains("\"bootstrap\"") { Ok(()) } else { Err(said) }
+        poll_until(std::time::Duration::from_secs(30), || {
+            let CliOutput { stdout: message, .. } =
+                run(["bootstrap", &agent.http_flag(), "--format", "json"]);
+            if message.contains("\"bootstrap\"") { Ok(()) } else { Err(message) }
         });
     }
 }

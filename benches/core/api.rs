@@ -9,23 +9,23 @@ use std::{
 use chronik_agent::{
     bootstrap::{Decision, Status},
     config::{Config, Host, HttpAddr, Options},
-    configuration::Configuration,
+    configuration::LiveConfig,
     counters::Counters,
     handle::Handle,
     http,
     membership::Membership,
     node::Epoch,
     quorum::Quorum,
-    snapshot::{About, Clock, Discovery, Snapshot, Writes},
-    wire::Secrecy,
+    snapshot::{AgentStartupInfo, Clock, Discovery, Snapshot, StateWriteStats},
+    wire::EncryptionStatus,
 };
 use tokio::sync::{mpsc, watch};
 
-use crate::{awaiting::now, keep_alive::Connection, measure, nodes::Hub};
+use crate::{awaiting::now, keep_alive::KeepAliveConnection, measure, nodes::HubCluster};
 
 /// Measures both cases, including the loopback round trip.
 pub(super) fn measure_members(size: usize) {
-    let hub = Hub::of(size, now());
+    let hub = HubCluster::with_size(size, now());
     let membership = hub.node.membership().clone();
     let me = *hub.node.me();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
@@ -37,14 +37,14 @@ pub(super) fn measure_members(size: usize) {
     let HttpAddr::Tcp(addr) = listeners[0].addr() else { panic!("bound to TCP") };
     let host = Host { name: "measured".to_owned(), is_root: true, ..Host::default() };
     let config = Config::resolve(&Options::default(), &host).unwrap();
-    let configuration = Configuration::fixed(config.into(), None);
+    let configuration = LiveConfig::fixed(config.into(), None);
     let handle = Handle::new(seen, commands);
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn_on(
         async move { http::serve(listeners, handle, configuration, std::future::pending()).await },
         runtime.handle(),
     );
-    let mut connection = Connection::open(addr);
+    let mut connection = KeepAliveConnection::open(addr);
     let known = connection.get("/v1/members").len();
     assert!(known > 100 * size, "{known} bytes are not all members");
     measure("members_known", size, || assert_eq!(connection.get("/v1/members").len(), known));
@@ -60,7 +60,7 @@ fn snapshot(
     addr: SocketAddr,
     started: Instant,
 ) -> Snapshot {
-    let about = About {
+    let about = AgentStartupInfo {
         id,
         epoch: Epoch(1),
         cluster: "chronik".parse().unwrap(),
@@ -92,9 +92,9 @@ fn snapshot(
         discovery: Arc::new(Discovery::default()),
         counters: Counters::default(),
         budgets: vec![],
-        writes: Writes::default(),
+        writes: StateWriteStats::default(),
         notices: Arc::default(),
-        encryption: Secrecy::default(),
+        encryption: EncryptionStatus::default(),
         joined: true,
         leaving: false,
         taken: started,

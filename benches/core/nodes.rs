@@ -8,10 +8,10 @@ use std::{
 
 use bytes::Bytes;
 use chronik_agent::{
-    bootstrap::{self, Admission, FoundingRecord, NodeRecord, SeedGate, Terms},
-    gossip::{self, Backlog, Gossip, NoAnswer, Settings, Timing, Transmit},
+    bootstrap::{self, BootstrapPolicy, BootstrapRecord, FounderExpectation, NodeRecord, SeedGate},
+    gossip::{self, Backlog, DialError, Gossip, Settings, Timing, Transmit},
     machine::Machine,
-    membership::{FoundingNews, Metadata},
+    membership::{BootstrapSummary, Metadata},
     node::{Epoch, Role},
     signing::{KEY_LEN, NodeKey},
 };
@@ -19,7 +19,7 @@ use rand::{SeedableRng as _, rngs::StdRng};
 use zeroize::Zeroizing;
 
 /// Timeout for a node's next probe, which it sends every 300 ms.
-const PATIENCE: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn addr(number: usize) -> SocketAddr {
     let [.., high, low] = number.to_be_bytes();
@@ -41,7 +41,7 @@ fn node(number: usize, now: Instant) -> Gossip {
         expect: None,
         endpoints: [("raft".parse().unwrap(), addr.to_string())].into(),
         tags: [("zone".parse().unwrap(), "eu-central-1a".to_owned())].into(),
-        founding: FoundingNews::default(),
+        founding: BootstrapSummary::default(),
     };
     let settings = Settings {
         cluster: "chronik".parse().unwrap(),
@@ -60,24 +60,28 @@ fn node(number: usize, now: Instant) -> Gossip {
 }
 
 /// Delivers the stream requests of `from` to `answer` until there are no more.
-fn carry_dials(from: &mut Gossip, now: Instant, mut answer: impl FnMut(SocketAddr, &[u8]) -> Option<Bytes>) {
+fn deliver_dials(
+    from: &mut Gossip,
+    now: Instant,
+    mut answer: impl FnMut(SocketAddr, &[u8]) -> Option<Bytes>,
+) {
     while let Some(dial) = from.poll_dial() {
         let mut reply = answer(from.me().addr(), &dial.frame).map(Vec::from);
-        let reply = reply.as_deref_mut().ok_or_else(|| NoAnswer::Failed("silence".to_owned()));
+        let reply = reply.as_deref_mut().ok_or_else(|| DialError::Failed("silence".to_owned()));
         from.handle_reply(dial.exchange, reply, now);
     }
 }
 
 /// A hub node that knows every member, and the first member to join it, which knows only the hub.
-pub(super) struct Hub {
+pub(super) struct HubCluster {
     pub(super) node: Gossip,
     first: Gossip,
     pub(super) now: Instant,
 }
 
-impl Hub {
+impl HubCluster {
     /// Creates the hub of a cluster of `size`. Its rumours about all members but the first are still queued.
-    pub(super) fn of(size: usize, now: Instant) -> Self {
+    pub(super) fn with_size(size: usize, now: Instant) -> Self {
         let mut hub = Self::pair(now);
         hub.settle();
         hub.grow(size);
@@ -85,9 +89,9 @@ impl Hub {
     }
 
     /// Like `of`, but the first node has not announced its join yet.
-    pub(super) fn with_news(size: usize, now: Instant) -> Self {
+    pub(super) fn with_pending_rumour(size: usize, now: Instant) -> Self {
         let mut hub = Self::pair(now);
-        carry_dials(&mut hub.first, now, |from, frame| {
+        deliver_dials(&mut hub.first, now, |from, frame| {
             hub.node.handle_request(from, &mut frame.to_vec(), now)
         });
         hub.grow(size);
@@ -103,7 +107,7 @@ impl Hub {
     fn grow(&mut self, size: usize) {
         for number in 2..size {
             // Discard the responses; otherwise each of 1,000 nodes would verify 1,000 signatures.
-            let mut joining = self.newcomer(number);
+            let mut joining = self.joining_node(number);
             while let Some(dial) = joining.poll_dial() {
                 self.node.handle_request(addr(number), &mut dial.frame.to_vec(), self.now);
             }
@@ -115,13 +119,13 @@ impl Hub {
 
     /// Exchanges packets between the hub and the first node until neither has queued rumours.
     fn settle(&mut self) {
-        let end = self.now + PATIENCE;
+        let end = self.now + PROBE_TIMEOUT;
         let mut due = Some(self.now);
         while let Some(now) = due.filter(|now| *now < end) {
             self.now = now;
-            talk(&mut self.first, &mut self.node, now);
-            talk(&mut self.node, &mut self.first, now);
-            talk(&mut self.first, &mut self.node, now);
+            deliver_packets(&mut self.first, &mut self.node, now);
+            deliver_packets(&mut self.node, &mut self.first, now);
+            deliver_packets(&mut self.first, &mut self.node, now);
             due = [self.first.poll_timeout(), self.node.poll_timeout()].into_iter().flatten().min();
         }
         assert_eq!(
@@ -131,7 +135,7 @@ impl Hub {
         );
     }
 
-    fn newcomer(&self, number: usize) -> Gossip {
+    fn joining_node(&self, number: usize) -> Gossip {
         let mut joining = node(number, self.now);
         joining.set_seeds([self.node.me().addr()], self.now);
         joining
@@ -139,8 +143,8 @@ impl Hub {
 
     /// Joins one more node, which learns all existing members.
     pub(super) fn join(&mut self, number: usize) -> Gossip {
-        let mut joining = self.newcomer(number);
-        carry_dials(&mut joining, self.now, |from, frame| {
+        let mut joining = self.joining_node(number);
+        deliver_dials(&mut joining, self.now, |from, frame| {
             self.node.handle_request(from, &mut frame.to_vec(), self.now)
         });
         joining
@@ -150,7 +154,7 @@ impl Hub {
     pub(super) fn next_ping(&mut self) -> (SocketAddr, Bytes) {
         let (from, hub) = (self.first.me().addr(), self.node.me().addr());
         // Probes are the datagrams that get a response.
-        while let Some(due) = self.first.poll_timeout().filter(|due| *due < self.now + PATIENCE) {
+        while let Some(due) = self.first.poll_timeout().filter(|due| *due < self.now + PROBE_TIMEOUT) {
             self.first.handle_timeout(due);
             while let Some(Transmit { to, payload }) = self.first.poll_transmit() {
                 assert_eq!(to, hub, "the first node knows only the hub");
@@ -160,7 +164,7 @@ impl Hub {
                 }
             }
         }
-        panic!("no probe in {PATIENCE:?}");
+        panic!("no probe in {PROBE_TIMEOUT:?}");
     }
 
     /// Discards the queued outgoing datagrams and returns their number.
@@ -170,11 +174,11 @@ impl Hub {
 }
 
 /// Fires one node's due timers and delivers its packets to the other.
-fn talk(from: &mut Gossip, to: &mut Gossip, now: Instant) {
+fn deliver_packets(from: &mut Gossip, to: &mut Gossip, now: Instant) {
     if from.poll_timeout().is_some_and(|due| due <= now) {
         from.handle_timeout(now);
     }
-    carry_dials(from, now, |addr, frame| to.handle_request(addr, &mut frame.to_vec(), now));
+    deliver_dials(from, now, |addr, frame| to.handle_request(addr, &mut frame.to_vec(), now));
     while let Some(transmit) = from.poll_transmit() {
         to.handle_datagram(from.me().addr(), &transmit.payload, now);
     }
@@ -190,19 +194,21 @@ pub(super) fn machine(size: usize, expect: NonZeroU16, now: Instant) -> Machine 
         addr: gossip.me().addr(),
         endpoints: gossip.own_metadata().endpoints.clone(),
         zone: Some("eu-central-1a".to_owned()),
-        terms: Some(Terms::Count(expect)),
-        admission: Admission::Found,
-        entry: bootstrap::Entry::Free,
+        terms: Some(FounderExpectation::Count(expect)),
+        admission: BootstrapPolicy::Found,
+        entry: bootstrap::ServerJoinMethod::Free,
         seed_gate: SeedGate::Patient,
-        words: bootstrap::Words::Here,
+        words: bootstrap::DirectiveScope::Here,
         timing: bootstrap::BallotTiming::LAN,
     };
-    let record = NodeRecord { epoch: Epoch(1), founding: FoundingRecord::blank(key(0)) };
+    let record = NodeRecord { epoch: Epoch(1), founding: BootstrapRecord::blank(key(0)) };
     let mut machine = Machine::new(gossip, config, record, StdRng::seed_from_u64(1), now);
     for number in 1..size {
         let mut joining = node(number, now);
         joining.set_seeds([machine.me().addr()], now);
-        carry_dials(&mut joining, now, |from, frame| machine.handle_request(from, &mut frame.to_vec(), now));
+        deliver_dials(&mut joining, now, |from, frame| {
+            machine.handle_request(from, &mut frame.to_vec(), now)
+        });
     }
     machine.finish_input(now);
     assert_eq!(machine.membership().active().count(), size, "all have joined");

@@ -7,15 +7,15 @@ use std::{fs, path::Path, process::Command};
 pub(crate) fn find(root: &Path) -> Option<String> {
     let record = root.join(".cargo_vcs_info.json");
     if record.exists() {
-        watch(&record);
-        from_record(&fs::read_to_string(record).ok()?)
+        rerun_if_changed(&record);
+        from_vcs_info(&fs::read_to_string(record).ok()?)
     } else {
         from_checkout(root)
     }
 }
 
 /// Reads the file that `cargo package` writes. Two string fields do not justify compiling a JSON parser for the build host.
-fn from_record(json: &str) -> Option<String> {
+fn from_vcs_info(json: &str) -> Option<String> {
     let field = |name| json.split('"').skip_while(|part| *part != name).nth(2);
     // A package below the root of its repository was copied into another project, whose commit this is.
     field("sha1").filter(|_| field("path_in_vcs") == Some("")).map(str::to_owned)
@@ -23,11 +23,11 @@ fn from_record(json: &str) -> Option<String> {
 
 fn from_checkout(root: &Path) -> Option<String> {
     let locate = |name: &str| git(root, &["rev-parse", "--git-path", name]).map(|path| root.join(path));
-    watch(&locate("HEAD")?);
-    watch(&locate("reftable")?);
+    rerun_if_changed(&locate("HEAD")?);
+    rerun_if_changed(&locate("reftable")?);
     if let Some(branch) = git(root, &["symbolic-ref", "HEAD"]) {
         // A packed branch has no file until its next commit, so its directory is watched instead.
-        watch(locate(&branch)?.ancestors().find(|path| path.exists())?);
+        rerun_if_changed(locate(&branch)?.ancestors().find(|path| path.exists())?);
     }
     git(root, &["rev-parse", "--verify", "HEAD"])
 }
@@ -40,7 +40,7 @@ fn git(root: &Path, arguments: &[&str]) -> Option<String> {
 }
 
 /// Skips a missing path, for which cargo would rebuild the package every time.
-fn watch(path: &Path) {
+fn rerun_if_changed(path: &Path) {
     if path.exists() {
         println!("cargo::rerun-if-changed={}", path.display());
     }

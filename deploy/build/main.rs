@@ -7,12 +7,12 @@ mod commit;
 use std::{env, path::Path};
 
 fn main() {
-    let commit = commit::find(Path::new(&variable("CARGO_MANIFEST_DIR")));
+    let commit = commit::find(Path::new(&env_var("CARGO_MANIFEST_DIR")));
     let suffix = commit.map(|commit| format!(" (commit {commit})")).unwrap_or_default();
     // No CHRONIK_AGENT_ prefix: `cargo run` passes this variable to the agent, which would warn about an unknown setting.
-    println!("cargo::rustc-env=VERSION_WITH_COMMIT={}{suffix}", variable("CARGO_PKG_VERSION"));
+    println!("cargo::rustc-env=VERSION_WITH_COMMIT={}{suffix}", env_var("CARGO_PKG_VERSION"));
 }
 
-fn variable(name: &str) -> String {
+fn env_var(name: &str) -> String {
     env::var(name).unwrap_or_default()
 }

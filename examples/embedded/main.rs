@@ -27,8 +27,8 @@ use std::{
 use chronik_agent::{
     agent::{Agent, AgentError},
     bootstrap::{Decision, EstablishedReport, Founder, Group, ReportRefused, ServerReport, VoterRef},
-    config::{Config, ConfigError, Draft, EndpointFlag, Host, HttpAddr, Profile},
-    handle::{Handle, NotDone, Stopped},
+    config::{Config, ConfigBuilder, ConfigError, EndpointFlag, Host, HttpAddr, Profile},
+    handle::{Handle, HandleError, Stopped},
     node::{EndpointName, InvalidName},
     quorum::Quorum,
     snapshot::Snapshot,
@@ -50,7 +50,7 @@ use self::{
 };
 
 /// Timeout for the whole example. It normally takes about five seconds; the rest is headroom for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const EXAMPLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Raft heartbeat interval.
 const HEARTBEAT_MS: u64 = 100;
 /// Minimum Raft election timeout: ten missed heartbeats. Three nodes that share two cores with a compiler can be slow
@@ -62,8 +62,8 @@ const ELECTION_MAX_MS: u64 = 2_000;
 const RAFT: &str = "raft";
 
 fn main() -> ExitCode {
-    let ended = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(Failed::Io);
-    match ended.and_then(|runtime| runtime.block_on(story(&mut io::stdout()))) {
+    let ended = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(ExampleError::Io);
+    match ended.and_then(|runtime| runtime.block_on(run_example(&mut io::stdout()))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failed) => {
             // If standard error is closed, there is nothing left to do.
@@ -74,12 +74,13 @@ fn main() -> ExitCode {
 }
 
 /// Runs the example: bootstraps the cluster, writes a value, crashes the leader, writes again, and shuts down.
-pub(crate) async fn story(out: &mut (dyn Write + Send)) -> Result<(), Failed> {
-    let home = Home(std::env::temp_dir().join(format!("chronik-agent-embedded-{}", std::process::id())));
-    timeout(PATIENCE, tell(&home.0, out)).await.map_err(|_| Failed::TooSlow)?
+pub(crate) async fn run_example(out: &mut (dyn Write + Send)) -> Result<(), ExampleError> {
+    let home =
+        TempStateRoot(std::env::temp_dir().join(format!("chronik-agent-embedded-{}", std::process::id())));
+    timeout(EXAMPLE_TIMEOUT, run_scenario(&home.0, out)).await.map_err(|_| ExampleError::TooSlow)?
 }
 
-async fn tell(home: &Path, out: &mut (dyn Write + Send)) -> Result<(), Failed> {
+async fn run_scenario(home: &Path, out: &mut (dyn Write + Send)) -> Result<(), ExampleError> {
     let mut candidates = Vec::new();
     for name in ["n1", "n2", "n3"] {
         let seed = candidates.first().map(Candidate::gossip_addr);
@@ -136,12 +137,12 @@ async fn write(
     key: &str,
     value: &str,
     out: &mut (dyn Write + Send),
-) -> Result<u16, Failed> {
+) -> Result<u16, ExampleError> {
     for server in servers.values().cycle() {
         let known = |id: Option<u16>| id.and_then(|id| servers.get(&id));
         let seen =
             server.raft.wait(None).metrics(|seen| known(seen.current_leader).is_some(), "a leader").await;
-        let seen = seen.map_err(Failed::raft)?;
+        let seen = seen.map_err(ExampleError::raft)?;
         let Some(leader) = known(seen.current_leader) else { continue };
         let put = Put { key: key.to_owned(), value: value.to_owned() };
         match leader.raft.client_write(put).await {
@@ -152,10 +153,10 @@ async fn write(
             }
             // That server is no longer the leader; ask the next server for the new one.
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {}
-            Err(error) => return Err(Failed::raft(error)),
+            Err(error) => return Err(ExampleError::raft(error)),
         }
     }
-    Err(Failed::Raft("no server is left to write to".to_owned()))
+    Err(ExampleError::Raft("no server is left to write to".to_owned()))
 }
 
 /// Waits until the value appears in each server's local state, and prints it.
@@ -164,11 +165,11 @@ async fn read(
     key: &str,
     value: &str,
     out: &mut (dyn Write + Send),
-) -> Result<(), Failed> {
+) -> Result<(), ExampleError> {
     for server in servers.values() {
         let mut state = server.state.clone();
         let is_there = |state: &State| state.values.get(key).is_some_and(|found| found == value);
-        let found = state.wait_for(is_there).await.map_err(Failed::raft)?.values[key].clone();
+        let found = state.wait_for(is_there).await.map_err(ExampleError::raft)?.values[key].clone();
         writeln!(out, "{}: reads {key}={found}", server.name)?;
     }
     Ok(())
@@ -179,7 +180,7 @@ struct Candidate {
     name: String,
     handle: Handle,
     listener: TcpListener,
-    tasks: JoinSet<Result<(), Failed>>,
+    tasks: JoinSet<Result<(), ExampleError>>,
 }
 
 /// A server that is a member of the Raft cluster.
@@ -191,16 +192,20 @@ struct Server {
     raft: Raft<KeyValue>,
     state: watch::Receiver<State>,
     /// The agent task and the Raft listener task. Dropping the set aborts both.
-    tasks: JoinSet<Result<(), Failed>>,
+    tasks: JoinSet<Result<(), ExampleError>>,
 }
 
 impl Server {
     /// Binds the Raft port and starts the agent. The port is bound first because the agent advertises it.
-    async fn start(name: &str, state_dir: &Path, seed: Option<SocketAddr>) -> Result<Candidate, Failed> {
+    async fn start(
+        name: &str,
+        state_dir: &Path,
+        seed: Option<SocketAddr>,
+    ) -> Result<Candidate, ExampleError> {
         let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let listener = TcpListener::bind(any_port).await?;
         let raft = listener.local_addr()?;
-        let draft = Draft {
+        let draft = ConfigBuilder {
             cluster: "embedded".parse()?,
             node_name: Some(name.parse()?),
             profile: Profile::Local,
@@ -215,25 +220,27 @@ impl Server {
             state_dir: Some(state_dir.to_owned()),
             // One address of any member is enough.
             join: seed.into_iter().collect(),
-            ..Draft::default()
+            ..ConfigBuilder::default()
         };
         let config = Config::new(draft, &Host::here())?;
         let agent = Agent::bind(config).await?;
         let handle = agent.handle();
         let mut tasks = JoinSet::new();
-        tasks.spawn(async move { agent.run(std::future::pending()).await.map(drop).map_err(Failed::from) });
+        tasks.spawn(
+            async move { agent.run(std::future::pending()).await.map(drop).map_err(ExampleError::from) },
+        );
         Ok(Candidate { name: name.to_owned(), handle, listener, tasks })
     }
 
     /// Stops the server abruptly, simulating a crash.
-    async fn crash(self) -> Result<String, Failed> {
+    async fn crash(self) -> Result<String, ExampleError> {
         drop(self.tasks);
         self.raft.shutdown().await?;
         Ok(self.name)
     }
 
     /// Sends a leave message to the other agents and stops the server.
-    async fn leave(mut self) -> Result<String, Failed> {
+    async fn leave(mut self) -> Result<String, ExampleError> {
         self.handle.leave().await?;
         self.raft.shutdown().await?;
         // This joins the agent task: the Raft listener never finishes.
@@ -249,7 +256,7 @@ impl Candidate {
 
     /// Waits for the bootstrap decision, carries it out, and reports to the agent that the cluster exists. Returns the
     /// server and a description of the decision.
-    async fn bootstrap(mut self) -> Result<(Server, String), Failed> {
+    async fn bootstrap(mut self) -> Result<(Server, String), ExampleError> {
         // A server that runs in the same process as its agent needs no heartbeat. The id identifies the server's data,
         // so a server with persistent data stores the id with that data.
         let report = ServerReport { once: true, ..ServerReport::blank(self.name.clone().try_into()?) };
@@ -259,21 +266,23 @@ impl Candidate {
             // Another founder has already initialised the cluster; the leader will replicate the log to this node.
             Decision::Resume(group) => (group, false),
             other @ (Decision::Wait { .. } | Decision::Join(_) | Decision::Conflict(_)) => {
-                return Err(Failed::Decision { name: self.name, decision: Box::new(other) });
+                return Err(ExampleError::Decision { name: self.name, decision: Box::new(other) });
             }
         };
-        let id = group.me.ordinal.ok_or_else(|| Failed::Raft(format!("{} is not a founder", self.name)))?;
+        let id =
+            group.me.ordinal.ok_or_else(|| ExampleError::Raft(format!("{} is not a founder", self.name)))?;
         let (log, machine) = (LogStore::default(), StateMachine::default());
         let state = machine.0.subscribe();
-        let raft =
-            Raft::new(id, Arc::new(raft_config()?), Network, log, machine).await.map_err(Failed::raft)?;
+        let raft = Raft::new(id, Arc::new(raft_config()?), Network, log, machine)
+            .await
+            .map_err(ExampleError::raft)?;
         let (listener, served) = (self.listener, raft.clone());
         self.tasks.spawn(async move { Ok(serve(listener, served).await?) });
         if initialise {
             match raft.initialize(members(&group)?).await {
                 // `NotAllowed` means that another founder initialised the cluster first, with the same members.
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
-                Err(error) => return Err(Failed::raft(error)),
+                Err(error) => return Err(ExampleError::raft(error)),
             }
         }
         report_established(&self.handle, &raft, &group).await?;
@@ -285,12 +294,12 @@ impl Candidate {
 }
 
 /// Returns the initial Raft membership: exactly the founders, keyed by their ordinals.
-fn members(group: &Group) -> Result<BTreeMap<u16, BasicNode>, Failed> {
+fn members(group: &Group) -> Result<BTreeMap<u16, BasicNode>, ExampleError> {
     let name: EndpointName = RAFT.parse()?;
     let member = |(id, founder): (u16, &Founder)| {
         let addr = founder.endpoints.get(&name);
-        let addr =
-            addr.ok_or_else(|| Failed::Raft(format!("{} advertises no {RAFT} endpoint", founder.name)))?;
+        let addr = addr
+            .ok_or_else(|| ExampleError::Raft(format!("{} advertises no {RAFT} endpoint", founder.name)))?;
         Ok((id, BasicNode::new(addr)))
     };
     (1..).zip(&group.founders).map(member).collect()
@@ -298,12 +307,16 @@ fn members(group: &Group) -> Result<BTreeMap<u16, BasicNode>, Failed> {
 
 /// Waits until the Raft membership is committed, then reports the voters to the agent. A server must report them again
 /// whenever they change.
-async fn report_established(handle: &Handle, raft: &Raft<KeyValue>, group: &Group) -> Result<(), Failed> {
+async fn report_established(
+    handle: &Handle,
+    raft: &Raft<KeyValue>,
+    group: &Group,
+) -> Result<(), ExampleError> {
     let is_committed = |seen: &RaftMetrics<u16, BasicNode>| {
         seen.last_applied.is_some() && seen.last_applied >= *seen.membership_config.log_id()
     };
     let seen = raft.wait(None).metrics(is_committed, "the voters are committed").await;
-    let voters = seen.map_err(Failed::raft)?.membership_config;
+    let voters = seen.map_err(ExampleError::raft)?.membership_config;
     let report = EstablishedReport {
         cluster_id: group.cluster_id,
         // openraft's log indexes start at 0, but the agent treats 0 as "nothing reported".
@@ -315,7 +328,7 @@ async fn report_established(handle: &Handle, raft: &Raft<KeyValue>, group: &Grou
     Ok(handle.establish(report).await?)
 }
 
-fn raft_config() -> Result<openraft::Config, Failed> {
+fn raft_config() -> Result<openraft::Config, ExampleError> {
     let config = openraft::Config {
         cluster_name: "embedded".to_owned(),
         heartbeat_interval: HEARTBEAT_MS,
@@ -323,13 +336,13 @@ fn raft_config() -> Result<openraft::Config, Failed> {
         election_timeout_max: ELECTION_MAX_MS,
         ..openraft::Config::default()
     };
-    config.validate().map_err(Failed::raft)
+    config.validate().map_err(ExampleError::raft)
 }
 
 /// The directory that holds the servers' state directories. It is removed on drop.
-struct Home(PathBuf);
+struct TempStateRoot(PathBuf);
 
-impl Drop for Home {
+impl Drop for TempStateRoot {
     fn drop(&mut self) {
         std::fs::remove_dir_all(&self.0).ok();
     }
@@ -337,7 +350,7 @@ impl Drop for Home {
 
 /// An error that ends the example early.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failed {
+pub(crate) enum ExampleError {
     #[error("invalid agent configuration: {0}")]
     Config(#[from] ConfigError),
     #[error("agent error: {0}")]
@@ -345,9 +358,9 @@ pub(crate) enum Failed {
     #[error(transparent)]
     Stopped(#[from] Stopped),
     #[error(transparent)]
-    NotDone(#[from] NotDone<ReportRefused>),
+    NotDone(#[from] HandleError<ReportRefused>),
     #[error("no decision: {0}")]
-    Undecided(#[from] NotDone<Infallible>),
+    Undecided(#[from] HandleError<Infallible>),
     #[error(transparent)]
     Name(#[from] InvalidName),
     #[error("{name} expected to bootstrap a three-node cluster, but the decision was {decision:?}")]
@@ -358,11 +371,11 @@ pub(crate) enum Failed {
     Task(#[from] JoinError),
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("timed out after {PATIENCE:?}; the machine may be overloaded")]
+    #[error("timed out after {EXAMPLE_TIMEOUT:?}; the machine may be overloaded")]
     TooSlow,
 }
 
-impl Failed {
+impl ExampleError {
     fn raft(error: impl Display) -> Self {
         Self::Raft(error.to_string())
     }

@@ -30,13 +30,13 @@ pub(crate) async fn serve(listener: TcpListener, raft: Raft<KeyValue>) -> io::Re
     let mut open = JoinSet::new();
     loop {
         let (stream, _) = listener.accept().await?;
-        open.spawn(answer(stream, raft.clone()));
+        open.spawn(handle_connection(stream, raft.clone()));
         // Reap finished tasks and ignore their errors: the sender retries a failed request.
         while open.try_join_next().is_some() {}
     }
 }
 
-async fn answer(mut stream: TcpStream, raft: Raft<KeyValue>) -> io::Result<()> {
+async fn handle_connection(mut stream: TcpStream, raft: Raft<KeyValue>) -> io::Result<()> {
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes).await?;
     let reply = match serde_json::from_slice(&bytes)? {
@@ -67,7 +67,7 @@ pub(crate) struct Remote {
 }
 
 impl Remote {
-    async fn ask<T: DeserializeOwned>(&self, request: &Request) -> Result<T, Unreachable> {
+    async fn call<T: DeserializeOwned>(&self, request: &Request) -> Result<T, Unreachable> {
         self.exchange(request).await.map_err(|error| Unreachable::new(&error))
     }
 
@@ -80,26 +80,30 @@ impl Remote {
         Ok(serde_json::from_slice(&bytes)?)
     }
 
-    fn refused<E: std::error::Error>(&self, error: E) -> RemoteError<u16, BasicNode, E> {
+    fn remote_error<E: std::error::Error>(&self, error: E) -> RemoteError<u16, BasicNode, E> {
         RemoteError::new(self.target, error)
     }
 }
 
-type Asked<T> = Result<T, RPCError<u16, BasicNode, RaftError<u16>>>;
+type RaftRpcResult<T> = Result<T, RPCError<u16, BasicNode, RaftError<u16>>>;
 
 impl RaftNetwork<KeyValue> for Remote {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<KeyValue>,
         _option: RPCOption,
-    ) -> Asked<AppendEntriesResponse<u16>> {
-        let reply: Result<_, RaftError<u16>> = self.ask(&Request::Append(request)).await?;
-        Ok(reply.map_err(|error| self.refused(error))?)
+    ) -> RaftRpcResult<AppendEntriesResponse<u16>> {
+        let reply: Result<_, RaftError<u16>> = self.call(&Request::Append(request)).await?;
+        Ok(reply.map_err(|error| self.remote_error(error))?)
     }
 
-    async fn vote(&mut self, request: VoteRequest<u16>, _option: RPCOption) -> Asked<VoteResponse<u16>> {
-        let reply: Result<_, RaftError<u16>> = self.ask(&Request::Vote(request)).await?;
-        Ok(reply.map_err(|error| self.refused(error))?)
+    async fn vote(
+        &mut self,
+        request: VoteRequest<u16>,
+        _option: RPCOption,
+    ) -> RaftRpcResult<VoteResponse<u16>> {
+        let reply: Result<_, RaftError<u16>> = self.call(&Request::Vote(request)).await?;
+        Ok(reply.map_err(|error| self.remote_error(error))?)
     }
 
     async fn full_snapshot(
@@ -112,8 +116,8 @@ impl RaftNetwork<KeyValue> for Remote {
         let request = Request::Snapshot { vote, meta, state };
         let reply: Result<_, Fatal<u16>> = tokio::select! {
             closed = cancelled => return Err(closed.into()),
-            reply = self.ask(&request) => reply?,
+            reply = self.call(&request) => reply?,
         };
-        Ok(reply.map_err(|error| self.refused(error))?)
+        Ok(reply.map_err(|error| self.remote_error(error))?)
     }
 }

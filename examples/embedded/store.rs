@@ -163,7 +163,7 @@ impl RaftStateMachine<KeyValue> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<KeyValue>>, StorageError<u16>> {
-        let is_blank = self.0.borrow().applied.is_none();
-        if is_blank { Ok(None) } else { self.build_snapshot().await.map(Some) }
+        let is_empty = self.0.borrow().applied.is_none();
+        if is_empty { Ok(None) } else { self.build_snapshot().await.map(Some) }
     }
 }

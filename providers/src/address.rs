@@ -41,7 +41,7 @@ impl Address {
 }
 
 /// Splits a list of addresses at commas, semicolons and whitespace (including zero-width spaces), and removes quotes.
-pub(crate) fn words(list: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn split_list(list: &str) -> impl Iterator<Item = &str> {
     let is_separator = |c: char| c.is_whitespace() || matches!(c, ',' | ';' | '"' | '\'' | '\u{200b}');
     list.split(is_separator).filter(|word| !word.is_empty())
 }
@@ -68,7 +68,7 @@ impl FromStr for Address {
         if let Ok(ip) = text.parse() {
             return Ok(Self { host: Host::Ip(ip), port: None });
         }
-        if let Some((host, rest)) = bracketed(text)? {
+        if let Some((host, rest)) = split_bracketed_host(text)? {
             let port = match rest {
                 "" => None,
                 rest => Some(parse_port(rest.strip_prefix(':').ok_or(AddressFault::Port)?)?),
@@ -111,7 +111,7 @@ impl FromStr for Host {
         if let Ok(ip) = text.parse() {
             return Ok(Self::Ip(ip));
         }
-        match bracketed(text)? {
+        match split_bracketed_host(text)? {
             Some((host, "")) => Ok(host),
             Some(_) => Err(AddressFault::Name),
             None => text.parse().map(Self::Name),
@@ -219,7 +219,7 @@ pub fn parse_port(text: &str) -> Result<NonZeroU16, AddressFault> {
 }
 
 /// Splits a leading `[IPv6]` off `text`, and returns the host and the remainder; `None` if there is no opening bracket.
-fn bracketed(text: &str) -> Result<Option<(Host, &str)>, AddressFault> {
+fn split_bracketed_host(text: &str) -> Result<Option<(Host, &str)>, AddressFault> {
     let Some(rest) = text.strip_prefix('[') else {
         return Ok(None);
     };
@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses() {
+    fn parses_addresses() {
         for (text, host, port) in [
             ("10.0.0.1", "10.0.0.1", None),
             ("10.0.0.1:7946", "10.0.0.1", Some(7946)),
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts() {
+    fn parses_hosts() {
         for (text, host) in [
             ("10.0.0.1", Ok("10.0.0.1")),
             ("::1", Ok("::1")),
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn faults() {
+    fn rejects_invalid_addresses() {
         let assert_fault = |text: &str, fault| assert_eq!(text.parse::<Address>(), Err(fault), "{text}");
         assert_fault("[::1", AddressFault::Bracket);
         assert_fault("[10.0.0.1]:1", AddressFault::NotIpv6);

@@ -27,11 +27,11 @@ use aws_config::{
 use tokio::{sync::watch, time::timeout};
 
 use self::{
-    credentials::Places,
-    failure::{Failure, Way},
-    settings::{Settings, variable},
-    spec::{Credentials, Instances, NAME, Query, SCHEMA, Sought, Tasks},
-    trust::Trust,
+    credentials::CredentialSources,
+    failure::{AwsEndpointInfo, AwsPollError},
+    settings::{Settings, env_var},
+    spec::{AwsQueryTarget, Credentials, Ec2InstanceFilter, EcsTaskFilter, NAME, Query, SCHEMA},
+    trust::AwsCaBundle,
 };
 use crate::{
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
@@ -63,7 +63,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(15);
 const RENEW_BEFORE: Duration = Duration::from_secs(60);
 
 /// IPv4 endpoint of the EC2 instance metadata service (IMDS).
-const METADATA: &str = "http://169.254.169.254";
+const IMDS_ENDPOINT: &str = "http://169.254.169.254";
 
 /// Poll intervals. EC2 allows an account a burst of 100 calls and then 20 per second in each region, shared with all
 /// its other API users. 1000 agents polling every 15 s would need three times that rate, so the minimum interval is for
@@ -94,36 +94,42 @@ struct Provider {
 /// An EC2 or ECS client, with the filter for the machines to list.
 #[derive(Clone)]
 enum Client {
-    Ec2(aws_sdk_ec2::Client, Instances),
-    Ecs(aws_sdk_ecs::Client, Tasks),
+    Ec2(aws_sdk_ec2::Client, Ec2InstanceFilter),
+    Ecs(aws_sdk_ecs::Client, EcsTaskFilter),
 }
 
 /// An AWS client whose region and credentials have been resolved.
 #[derive(Clone)]
 struct Session {
     client: Client,
-    way: Way,
+    endpoint_info: AwsEndpointInfo,
     /// Expiry time of the credentials; `None` if they do not expire.
     expiry: Option<SystemTime>,
 }
 
 impl Session {
     /// Returns true if the credentials will remain valid for longer than a poll.
-    fn is_good(&self) -> bool {
+    fn has_valid_credentials(&self) -> bool {
         self.expiry.is_none_or(|expiry| now() + RENEW_BEFORE < expiry)
     }
 
     /// Resolves the region and credentials, and builds a client from them.
-    async fn open(spec: &Query) -> Result<Self, Failure> {
-        let service = spec.sought.service();
+    async fn open(spec: &Query) -> Result<Self, AwsPollError> {
+        let service = spec.target.service();
         let settings = Settings::read(spec.credentials.profile()).await;
-        let trust = Trust::read(&settings)?;
-        let metadata = metadata();
+        let trust = AwsCaBundle::read(&settings)?;
+        let metadata = build_imds_client();
         let region = match &spec.region {
             Some(region) => Region::new(region.clone()),
             None => region::find(&settings, &metadata).await?,
         };
-        let places = Places { settings: &settings, region: region.clone(), trust: &trust, metadata, service };
+        let places = CredentialSources {
+            settings: &settings,
+            region: region.clone(),
+            trust: &trust,
+            metadata,
+            service,
+        };
         let credentials = credentials::find(&spec.credentials, &places).await?;
         let expiry = credentials.expiry();
         let loader = aws_config::defaults(BehaviorVersion::latest())
@@ -135,13 +141,13 @@ impl Session {
             .app_name(AppName::new("chronik-agent").expect("letters and a hyphen are allowed"));
         let sdk = trust.apply(loader).load().await;
         let given = endpoint(spec);
-        let client = match &spec.sought {
-            Sought::Instances(sought) => {
+        let client = match &spec.target {
+            AwsQueryTarget::Instances(sought) => {
                 let config = aws_sdk_ec2::config::Builder::from(&sdk);
                 let config = given.iter().fold(config, |config, url| config.endpoint_url(url));
                 Client::Ec2(aws_sdk_ec2::Client::from_conf(config.build()), sought.clone())
             }
-            Sought::Tasks(sought) => {
+            AwsQueryTarget::Tasks(sought) => {
                 let config = aws_sdk_ecs::config::Builder::from(&sdk);
                 let config = given.iter().fold(config, |config, url| config.endpoint_url(url));
                 Client::Ecs(aws_sdk_ecs::Client::from_conf(config.build()), sought.clone())
@@ -150,25 +156,29 @@ impl Session {
         let url = given.or_else(|| sdk.endpoint_url().map(str::to_owned));
         let host = service.name().to_lowercase();
         let url = url.unwrap_or_else(|| format!("https://{host}.{region}.amazonaws.com"));
-        Ok(Self { client, way: Way { url, bundle: trust.bundle.clone(), service }, expiry })
+        Ok(Self {
+            client,
+            endpoint_info: AwsEndpointInfo { url, bundle: trust.location.clone(), service },
+            expiry,
+        })
     }
 }
 
 /// Returns the endpoint URL from the spec, or else from the environment. The SDK reads the same variables, but mistakes
 /// an empty one for an endpoint.
 fn endpoint(spec: &Query) -> Option<String> {
-    let own = format!("AWS_ENDPOINT_URL_{}", spec.sought.service().name());
-    let variables = || variable(&own).or_else(|| variable("AWS_ENDPOINT_URL"));
+    let own = format!("AWS_ENDPOINT_URL_{}", spec.target.service().name());
+    let variables = || env_var(&own).or_else(|| env_var("AWS_ENDPOINT_URL"));
     spec.endpoint.clone().or_else(variables)
 }
 
 /// Builds an instance metadata client for the endpoint set in the environment, or else the standard endpoint.
-fn metadata() -> imds::Client {
-    let direct = ProviderConfig::without_region().with_http_client(proxy::past_it());
+fn build_imds_client() -> imds::Client {
+    let direct = ProviderConfig::without_region().with_http_client(proxy::client_without_proxy());
     let builder = imds::Client::builder().configure(&direct);
-    let builder = match variable("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
+    let builder = match env_var("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
         Some(_) => builder,
-        None => builder.endpoint(METADATA).expect("it is a URL"),
+        None => builder.endpoint(IMDS_ENDPOINT).expect("it is a URL"),
     };
     builder.build()
 }
@@ -179,8 +189,8 @@ fn now() -> SystemTime {
 }
 
 impl Provider {
-    async fn poll(&self) -> Result<Seeds, Failure> {
-        let kept = self.session.borrow().clone().filter(Session::is_good);
+    async fn poll(&self) -> Result<Seeds, AwsPollError> {
+        let kept = self.session.borrow().clone().filter(Session::has_valid_credentials);
         let session = match kept {
             Some(session) => session,
             None => {
@@ -191,10 +201,12 @@ impl Provider {
         };
         let port = self.spec.port.map_or(self.default_port, u16::from);
         let seeds = match &session.client {
-            Client::Ec2(client, sought) => instances::list(client, sought, port, &session.way).await,
-            Client::Ecs(client, sought) => tasks::list(client, sought, port, &session.way).await,
+            Client::Ec2(client, sought) => {
+                instances::list(client, sought, port, &session.endpoint_info).await
+            }
+            Client::Ecs(client, sought) => tasks::list(client, sought, port, &session.endpoint_info).await,
         };
-        if matches!(&seeds, Err(Failure { session: failure::Session::Renew, .. })) {
+        if matches!(&seeds, Err(AwsPollError { session: failure::AwsSessionAction::Renew, .. })) {
             self.session.send_replace(None);
         }
         seeds
@@ -205,13 +217,13 @@ impl Provider {
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
         let late = || {
-            Failure::new(
+            AwsPollError::new(
                 FailureKind::Unavailable,
                 &format!("timed out: not all result pages were received within {POLL_TIMEOUT:?}"),
             )
         };
         let seeds = timeout(POLL_TIMEOUT, Box::pin(self.poll())).await.unwrap_or_else(|_| Err(late()));
-        answer(seeds)
+        into_discover_result(seeds)
     }
 
     fn cadence(&self) -> Cadence {
@@ -220,7 +232,7 @@ impl Discover for Provider {
 }
 
 /// Converts the result of a poll to the provider's public result type.
-fn answer(seeds: Result<Seeds, Failure>) -> Result<Seeds, DiscoverError> {
+fn into_discover_result(seeds: Result<Seeds, AwsPollError>) -> Result<Seeds, DiscoverError> {
     seeds.map_err(|e| DiscoverError { provider: NAME, kind: e.kind, message: e.message })
 }
 

@@ -17,7 +17,7 @@ use crate::{
 
 /// Timeout for any poll. It exceeds the longest timeout that a provider applies itself: 10 s for a command plus 16 s to
 /// resolve the names that it prints. A later result is discarded.
-pub(crate) const LONGEST_POLL: Duration = Duration::from_secs(30);
+pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of addresses in a result. No cluster has more members.
 pub(crate) const MAX_ADDRS: usize = 16_384;
@@ -41,7 +41,7 @@ pub enum Reach {
 }
 
 impl Reach {
-    /// Returns the address families reachable from a socket bound to `bound`. A socket bound to `[::]` also reaches
+    /// Returns the address families reachable from a socket bound to `limit_warnings`. A socket bound to `[::]` also reaches
     /// IPv4.
     #[must_use]
     pub fn of(bound: SocketAddr) -> Self {
@@ -52,7 +52,7 @@ impl Reach {
         }
     }
 
-    fn has(self, ip: IpAddr) -> bool {
+    fn contains(self, ip: IpAddr) -> bool {
         match self {
             Self::All => true,
             Self::V4 => ip.is_ipv4(),
@@ -62,7 +62,7 @@ impl Reach {
 }
 
 /// Returns the reason why `ip` cannot be a seed, if any. The text is meant to follow the address in a message.
-pub(crate) fn fault(ip: IpAddr) -> Option<&'static str> {
+pub(crate) fn invalid_seed_reason(ip: IpAddr) -> Option<&'static str> {
     match ip {
         IpAddr::V4(ip) if ip.octets()[0] == 0 => {
             Some("is not a host address (DNS filters return it for blocked names)")
@@ -76,7 +76,7 @@ pub(crate) fn fault(ip: IpAddr) -> Option<&'static str> {
 }
 
 /// A wrapper that applies a timeout to a provider and validates its results.
-pub(crate) struct Checked {
+pub(crate) struct ValidatingProvider {
     /// The provider's name, as in `provider=NAME`.
     pub(crate) name: &'static str,
     /// The wrapped provider.
@@ -84,15 +84,19 @@ pub(crate) struct Checked {
     /// The address families that the caller can reach.
     pub(crate) reach: Reach,
     /// Timeout for one poll.
-    pub(crate) longest: Duration,
+    pub(crate) timeout: Duration,
 }
 
 #[async_trait]
-impl Discover for Checked {
+impl Discover for ValidatingProvider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        let fail = |kind, message: &str| DiscoverError { provider: self.name, kind, message: short(message) };
-        let late = || fail(FailureKind::Unavailable, &format!("no answer within {:?}", self.longest));
-        let answer = timeout(self.longest, self.provider.discover()).await.unwrap_or_else(|_| Err(late()));
+        let fail = |kind, message: &str| DiscoverError {
+            provider: self.name,
+            kind,
+            message: truncate_message(message),
+        };
+        let late = || fail(FailureKind::Unavailable, &format!("no answer within {:?}", self.timeout));
+        let answer = timeout(self.timeout, self.provider.discover()).await.unwrap_or_else(|_| Err(late()));
         let answer = answer.map_err(|error| fail(error.kind, &error.message))?;
         check(answer, self.reach).map_err(|problem| fail(FailureKind::Unavailable, &problem))
     }
@@ -111,14 +115,14 @@ fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
     let mut seen = BTreeSet::new();
     let mut good = Vec::new();
     for addr in addrs {
-        let addr = plain(addr);
+        let addr = to_canonical_addr(addr);
         if !seen.insert(addr) {
             continue;
         }
-        match (fault(addr.ip()), addr.port()) {
+        match (invalid_seed_reason(addr.ip()), addr.port()) {
             (Some(fault), _) => warnings.push(format!("{} {fault}: ignored", addr.ip())),
             (None, 0) => warnings.push(format!("{addr} has the invalid port 0: ignored")),
-            (None, _) if reach.has(addr.ip()) => good.push(addr),
+            (None, _) if reach.contains(addr.ip()) => good.push(addr),
             (None, _) => {
                 elsewhere.insert(addr);
             }
@@ -128,20 +132,25 @@ fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
         warnings.push(format!("{} addresses: only the first {MAX_ADDRS} are used", good.len()));
         good.truncate(MAX_ADDRS);
     }
-    bound(&mut warnings);
+    limit_warnings(&mut warnings);
     if listed > 0 && good.is_empty() {
-        return Err(nothing_left(listed, elsewhere.first(), reach, &warnings));
+        return Err(no_usable_address_message(listed, elsewhere.first(), reach, &warnings));
     }
     if !elsewhere.is_empty() {
         tracing::debug!(?elsewhere, "ignoring addresses of an IP family that the socket cannot reach");
     }
-    let instances = instances.into_iter().map(|(addr, instance)| (plain(addr), instance));
+    let instances = instances.into_iter().map(|(addr, instance)| (to_canonical_addr(addr), instance));
     let instances = instances.filter(|(addr, _)| seen.contains(addr)).collect();
     Ok(Seeds { addrs: good, valid_for, warnings, instances })
 }
 
 /// Builds the error message for a list in which no address is usable.
-fn nothing_left(listed: usize, elsewhere: Option<&SocketAddr>, reach: Reach, warnings: &[String]) -> String {
+fn no_usable_address_message(
+    listed: usize,
+    elsewhere: Option<&SocketAddr>,
+    reach: Reach,
+    warnings: &[String],
+) -> String {
     let mut reasons = warnings.to_vec();
     if let Some(first) = elsewhere {
         let (this, other) = if reach == Reach::V4 { ("IPv4", "IPv6") } else { ("IPv6", "IPv4") };
@@ -153,15 +162,15 @@ fn nothing_left(listed: usize, elsewhere: Option<&SocketAddr>, reach: Reach, war
 }
 
 /// Converts an IPv4-mapped IPv6 address (`::ffff:10.0.0.1`) to plain IPv4.
-fn plain(addr: SocketAddr) -> SocketAddr {
+fn to_canonical_addr(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
 
-fn bound(warnings: &mut Vec<String>) {
+fn limit_warnings(warnings: &mut Vec<String>) {
     let more = warnings.len().saturating_sub(MAX_WARNINGS);
     warnings.truncate(MAX_WARNINGS);
     for warning in warnings.iter_mut() {
-        *warning = short(warning);
+        *warning = truncate_message(warning);
     }
     if more > 0 {
         warnings.push(format!("{more} more warnings"));
@@ -169,7 +178,7 @@ fn bound(warnings: &mut Vec<String>) {
 }
 
 /// Collapses `text` to one line and truncates it to a readable length.
-fn short(text: &str) -> String {
+fn truncate_message(text: &str) -> String {
     let mut text = one_line(text);
     if let Some((end, _)) = text.char_indices().nth(MAX_CHARS) {
         text.truncate(end);
@@ -187,12 +196,12 @@ mod tests {
         Seeds { addrs, valid_for: Some(Duration::from_secs(1)), ..Seeds::default() }
     }
 
-    fn shown(seeds: &Seeds) -> Vec<String> {
+    fn addr_strings(seeds: &Seeds) -> Vec<String> {
         seeds.addrs.iter().map(ToString::to_string).collect()
     }
 
     #[test]
-    fn what_cannot_be_a_seed_is_left_out_with_a_warning() {
+    fn drops_invalid_seed_addresses_with_warning() {
         let bad = [
             ("0.0.0.0:1", "0.0.0.0 is not a host address (DNS filters return it for blocked names): ignored"),
             ("255.255.255.255:1", "255.255.255.255 is the broadcast address: ignored"),
@@ -205,7 +214,7 @@ mod tests {
         for (addr, warning) in bad {
             let answer = check(seeds(&[addr, "10.0.0.2:1"]), Reach::All).unwrap();
             assert_eq!(
-                (shown(&answer), answer.warnings),
+                (addr_strings(&answer), answer.warnings),
                 (vec!["10.0.0.2:1".to_owned()], vec![warning.to_owned()])
             );
             let alone = check(seeds(&[addr]), Reach::All).unwrap_err();
@@ -214,17 +223,20 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_one_keeps_its_order_and_comes_once() {
+    fn valid_seeds_keep_order_and_are_deduplicated() {
         let listed =
             ["[fd00::1]:1", "10.0.0.2:1", "[::ffff:10.0.0.2]:1", "169.254.1.1:1", "127.0.0.1:2", "[::1]:2"];
         let answer = check(seeds(&listed), Reach::All).unwrap();
-        assert_eq!(shown(&answer), ["[fd00::1]:1", "10.0.0.2:1", "169.254.1.1:1", "127.0.0.1:2", "[::1]:2"]);
+        assert_eq!(
+            addr_strings(&answer),
+            ["[fd00::1]:1", "10.0.0.2:1", "169.254.1.1:1", "127.0.0.1:2", "[::1]:2"]
+        );
         assert_eq!((answer.valid_for, answer.warnings), (Some(Duration::from_secs(1)), vec![]));
         assert_eq!(check(Seeds::default(), Reach::V4), Ok(Seeds::default()), "an empty list is no error");
     }
 
     #[test]
-    fn a_socket_takes_its_family() {
+    fn keeps_only_families_reachable_from_bind_address() {
         let reach = |bound: &str| Reach::of(bound.parse().unwrap());
         let both = || seeds(&["10.0.0.1:1", "[fd00::1]:1"]);
         for (bound, taken) in [
@@ -235,7 +247,7 @@ mod tests {
         ] {
             let answer = check(both(), reach(bound)).unwrap();
             assert_eq!(
-                (shown(&answer), answer.warnings.len()),
+                (addr_strings(&answer), answer.warnings.len()),
                 (taken.iter().map(|t| String::from(*t)).collect(), 0)
             );
         }
@@ -247,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_has_an_end() {
+    fn limits_addresses_and_warnings() {
         let many = (0..=MAX_ADDRS)
             .map(|n| SocketAddr::from(([10, 0, u8::try_from(n >> 8).unwrap(), n.to_le_bytes()[0]], 1)));
         let warnings = (0..100).map(|n| format!("{n} {}\n", "long ".repeat(1_000))).collect();
@@ -259,10 +271,10 @@ mod tests {
     }
 
     /// A provider that never answers.
-    struct Mute;
+    struct HangingProvider;
 
     #[async_trait]
-    impl Discover for Mute {
+    impl Discover for HangingProvider {
         async fn discover(&self) -> Result<Seeds, DiscoverError> {
             std::future::pending().await
         }
@@ -273,9 +285,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_poll_has_an_end() {
+    async fn hanging_poll_times_out() {
         let longest = Duration::from_millis(1);
-        let checked = Checked { name: "mute", provider: Box::new(Mute), reach: Reach::All, longest };
+        let checked = ValidatingProvider {
+            name: "mute",
+            provider: Box::new(HangingProvider),
+            reach: Reach::All,
+            timeout: longest,
+        };
         assert_eq!(checked.discover().await.unwrap_err().to_string(), "mute: no answer within 1ms");
     }
 }

@@ -7,24 +7,24 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{group::Group, line::one_line};
+use crate::{group::ShellProcessGroup, line::one_line};
 
 /// Number of bytes kept from the end of the command's standard error, where the reason for a failure usually is.
-const COMPLAINT: usize = 4096;
+const STDERR_TAIL_BYTES: usize = 4096;
 
 /// Maximum number of characters shown from the last line of standard error.
-const MAX_SHOWN: usize = 200;
+const MAX_ERROR_CHARS: usize = 200;
 
 /// Runs a command through the shell, and returns its standard output, which may be at most `longest` bytes.
 ///
 /// # Errors
 /// Returns a message that completes "the command ", and includes the last line of standard error.
 pub(crate) async fn run(command: &str, time: Duration, longest: usize) -> Result<Vec<u8>, String> {
-    let mut group = Group::start(command, Stdio::piped())
+    let mut group = ShellProcessGroup::start(command, Stdio::piped())
         .map_err(|e| format!("cannot be started (it needs `sh`): {e}"))?;
     let (output, complaint) = (group.0.stdout.take(), group.0.stderr.take());
     let outcome = timeout(time, async {
-        let (output, complaint) = tokio::try_join!(read(output, longest), read_end(complaint))?;
+        let (output, complaint) = tokio::try_join!(read(output, longest), read_tail(complaint))?;
         let status = group.0.wait().await.map_err(|e| format!("cannot be waited for: {e}"))?;
         if status.success() {
             return Ok(output);
@@ -50,39 +50,39 @@ async fn read(output: Option<impl AsyncRead + Unpin>, longest: usize) -> Result<
 }
 
 /// Reads a stream to its end, and returns only the last bytes.
-async fn read_end(output: Option<impl AsyncRead + Unpin>) -> Result<Vec<u8>, String> {
+async fn read_tail(output: Option<impl AsyncRead + Unpin>) -> Result<Vec<u8>, String> {
     let mut end = Vec::new();
     let Some(mut output) = output else { return Ok(end) };
-    let mut buffer = [0; COMPLAINT];
+    let mut buffer = [0; STDERR_TAIL_BYTES];
     loop {
         let length = output.read(&mut buffer).await.map_err(|e| format!("cannot be read: {e}"))?;
         if length == 0 {
             return Ok(end);
         }
         end.extend_from_slice(&buffer[..length]);
-        end.drain(..end.len().saturating_sub(COMPLAINT));
+        end.drain(..end.len().saturating_sub(STDERR_TAIL_BYTES));
     }
 }
 
 fn last_line(complaint: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(complaint);
     let line = text.lines().rev().map(one_line).find(|line| !line.is_empty())?;
-    Some(line.chars().take(MAX_SHOWN).collect())
+    Some(line.chars().take(MAX_ERROR_CHARS).collect())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(30);
+    const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
     #[tokio::test]
-    async fn what_it_prints_is_returned() {
-        assert_eq!(run("echo a; echo b >&2; printf c", LONG, 10).await, Ok(b"a\nc".to_vec()));
+    async fn returns_standard_output() {
+        assert_eq!(run("echo a; echo b >&2; printf c", LONG_TIMEOUT, 10).await, Ok(b"a\nc".to_vec()));
     }
 
     #[tokio::test]
-    async fn its_fault_is_told() {
+    async fn error_includes_exit_status_and_last_stderr_line() {
         for (command, fault) in [
             ("echo first >&2; echo last >&2; echo >&2; exit 3", "failed (exit status: 3): last"),
             ("exit 1", "failed (exit status: 1)"),
@@ -90,11 +90,11 @@ mod tests {
             // Endless output: neither this `yes` nor the one below exits on its own.
             ("yes", "printed more than 0 MiB and was killed"),
         ] {
-            assert_eq!(run(command, LONG, 10).await, Err(fault.to_owned()), "{command}");
+            assert_eq!(run(command, LONG_TIMEOUT, 10).await, Err(fault.to_owned()), "{command}");
         }
         let late = run("yes >&2", Duration::from_millis(200), 10).await.unwrap_err();
         assert_eq!(late, "or one of its child processes did not finish within 200ms and was killed");
-        let missing = run("no-such-command-here", LONG, 10).await.unwrap_err();
+        let missing = run("no-such-command-here", LONG_TIMEOUT, 10).await.unwrap_err();
         assert!(
             missing.starts_with("failed (exit status: 127): ") && missing.contains("not found"),
             "{missing}"
@@ -103,7 +103,7 @@ mod tests {
 
     /// Waits until no process has `mark` in its command line. A killed process disappears only when its parent reaps
     /// it.
-    async fn none_is_left(mark: &str) {
+    async fn wait_for_processes_to_exit(mark: &str) {
         let is_there = || {
             let entries = std::fs::read_dir("/proc").unwrap().map_while(Result::ok);
             let mut lines = entries.filter_map(|entry| std::fs::read(entry.path().join("cmdline")).ok());
@@ -114,11 +114,11 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(LONG, gone).await.expect("none is left");
+        timeout(LONG_TIMEOUT, gone).await.expect("none is left");
     }
 
     #[tokio::test]
-    async fn one_that_hangs_ends_with_its_children() {
+    async fn timeout_kills_command_and_its_children() {
         let mark = format!("84{}", std::process::id());
         for command in [
             format!("sleep {mark} & sleep {mark}; true"),
@@ -126,12 +126,12 @@ mod tests {
             format!("sleep {mark} & echo 10.0.0.1"),
         ] {
             assert!(run(&command, Duration::from_millis(200), 10).await.is_err(), "{command}");
-            none_is_left(&mark).await;
+            wait_for_processes_to_exit(&mark).await;
         }
         // The caller cancels while the command is still running.
         let command = format!("sleep {mark} & sleep {mark}; true");
-        let given_up = run(&command, LONG, 10);
+        let given_up = run(&command, LONG_TIMEOUT, 10);
         assert!(timeout(Duration::from_millis(200), given_up).await.is_err());
-        none_is_left(&mark).await;
+        wait_for_processes_to_exit(&mark).await;
     }
 }

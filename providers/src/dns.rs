@@ -21,11 +21,11 @@ use async_trait::async_trait;
 use tokio::time::timeout;
 
 use self::{
-    exchange::{Host, Transport},
-    lookup::{Found, Miss},
+    exchange::{SocketDnsNetwork, Transport},
+    lookup::{DnsLookupError, DnsLookupResult},
     resolv_conf::{DNS_PORT, ResolvConf},
-    servers::{PACE, Servers},
-    spec::{NAME, Query, Reading, Records, SCHEMA},
+    servers::{DEFAULT_TIMEOUTS, NameServerPool},
+    spec::{DnsSearchMode, DnsSourceSpec, NAME, Query, SCHEMA},
 };
 use crate::{
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
@@ -36,10 +36,10 @@ use crate::{
 
 /// This provider's entry in the registry.
 pub(crate) const REGISTRATION: Registration =
-    Registration { schema: &SCHEMA, read: |keys| Ok(Arc::new(Records::read(keys)?)) };
+    Registration { schema: &SCHEMA, read: |keys| Ok(Arc::new(DnsSourceSpec::read(keys)?)) };
 
 /// Timeout for resolving the host name of the name server given in the spec's `resolver` key.
-const RESOLVER_WITHIN: Duration = Duration::from_secs(3);
+const RESOLVER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Poll intervals. The minimum is twice the time that a query waits before trying the next name server. The
 /// steady-state interval is 30 s, the usual TTL of cluster resolvers, so each answer is fetched once. Any intermediate
@@ -47,7 +47,7 @@ const RESOLVER_WITHIN: Duration = Duration::from_secs(3);
 const CADENCE: Cadence =
     Cadence { floor: Duration::from_secs(2), settled: Duration::from_secs(30), rationed: false };
 
-impl Source for Records {
+impl Source for DnsSourceSpec {
     /// Creates the provider from the spec's values only. The system's resolver configuration is read on each poll.
     fn connect(&self, default_port: u16) -> Result<Box<dyn Discover>, SpecError> {
         Ok(Box::new(Provider { records: self.clone(), default_port }))
@@ -56,20 +56,20 @@ impl Source for Records {
 
 /// The DNS provider, ready to be polled.
 struct Provider {
-    records: Records,
+    records: DnsSourceSpec,
     default_port: u16,
 }
 
 impl Provider {
     /// Performs the DNS lookup. Re-reads `/etc/resolv.conf` each time, so that changes take effect.
-    async fn poll(&self) -> Result<Found, String> {
+    async fn poll(&self) -> Result<DnsLookupResult, String> {
         let conf = match &self.records.resolver {
-            Some(_) if self.records.reading != Reading::Search => None,
+            Some(_) if self.records.search_mode != DnsSearchMode::Search => None,
             _ => Some(ResolvConf::read().await?),
         };
         let (addrs, transport) = match (&self.records.resolver, &conf) {
             (Some(server), _) => {
-                let ips = timeout(RESOLVER_WITHIN, server.host.lookup())
+                let ips = timeout(RESOLVER_LOOKUP_TIMEOUT, server.host.lookup())
                     .await
                     .unwrap_or_else(|late| Err(late.into()));
                 let ips =
@@ -80,30 +80,42 @@ impl Provider {
             (None, Some(conf)) => (conf.servers.clone(), conf.transport),
             (None, None) => (Vec::new(), Transport::Udp),
         };
-        let servers = Servers::new(Arc::new(Host), transport, PACE, addrs);
+        let servers = NameServerPool::new(Arc::new(SocketDnsNetwork), transport, DEFAULT_TIMEOUTS, addrs);
         self.look_up_each(&servers, conf.as_ref()).await
     }
 
     /// Looks up each candidate name from the search list until one has records.
-    async fn look_up_each(&self, servers: &Servers, conf: Option<&ResolvConf>) -> Result<Found, String> {
-        let Records { query, reading, .. } = &self.records;
-        let names = conf
-            .map_or_else(|| vec![query.name().clone()], |conf| search::names(query.name(), *reading, conf));
+    async fn look_up_each(
+        &self,
+        servers: &NameServerPool,
+        conf: Option<&ResolvConf>,
+    ) -> Result<DnsLookupResult, String> {
+        let DnsSourceSpec { query, search_mode: reading, .. } = &self.records;
+        let names = conf.map_or_else(
+            || vec![query.name().clone()],
+            |conf| search::candidate_names(query.name(), *reading, conf),
+        );
         let mut misses = Vec::new();
         for name in names {
-            match look_up(&query.at(name), servers, self.default_port).await {
+            match look_up(&query.with_name(name), servers, self.default_port).await {
                 Ok(found) => return Ok(found),
                 Err(miss) => misses.push(miss),
             }
         }
-        search::sum_up(misses).map_err(|miss| match (miss, conf) {
-            (Miss::Absent(sentence), Some(conf)) => search::hint(sentence, query.name(), *reading, conf),
-            (miss, _) => miss.sentence().to_owned(),
+        search::combine_errors(misses).map_err(|miss| match (miss, conf) {
+            (DnsLookupError::NotFound(message), Some(conf)) => {
+                search::add_search_hint(message, query.name(), *reading, conf)
+            }
+            (miss, _) => miss.message().to_owned(),
         })
     }
 }
 
-async fn look_up(query: &Query, servers: &Servers, default_port: u16) -> Result<Found, Miss> {
+async fn look_up(
+    query: &Query,
+    servers: &NameServerPool,
+    default_port: u16,
+) -> Result<DnsLookupResult, DnsLookupError> {
     match query {
         Query::Service(name) => lookup::service(servers, name).await,
         Query::Hosts(name, port) => {
@@ -114,7 +126,7 @@ async fn look_up(query: &Query, servers: &Servers, default_port: u16) -> Result<
 }
 
 /// Converts the result of a DNS lookup into the result of a poll.
-fn seeds_of(found: Result<Found, String>) -> Result<Seeds, DiscoverError> {
+fn into_discover_result(found: Result<DnsLookupResult, String>) -> Result<Seeds, DiscoverError> {
     let found = found.map_err(|e| DiscoverError {
         provider: NAME,
         kind: FailureKind::Unavailable,
@@ -132,7 +144,7 @@ fn seeds_of(found: Result<Found, String>) -> Result<Seeds, DiscoverError> {
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        seeds_of(self.poll().await)
+        into_discover_result(self.poll().await)
     }
 
     fn cadence(&self) -> Cadence {

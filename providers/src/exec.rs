@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use crate::{
     command,
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
-    hosts::Names,
+    hosts::HostNameResolver,
     listed,
     masking::mask,
     registration::{Registration, Source},
@@ -23,11 +23,11 @@ const NAME: &str = "exec";
 /// This provider's entry in the registry.
 pub(crate) const REGISTRATION: Registration = Registration {
     schema: &Schema { provider: NAME, keys: &["command", "port"], secrets: &[] },
-    read: |keys| Ok(Arc::new(Program::read(keys)?)),
+    read: |keys| Ok(Arc::new(ExecSourceSpec::read(keys)?)),
 };
 
 /// Timeout for the command. It leaves enough of a poll for resolving the names that it prints.
-const TIME: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Poll intervals. The command may call a cloud API whose rate limit all agents share, so it runs about once a minute
 /// across the whole cluster once the agents have found each other.
@@ -36,36 +36,36 @@ const CADENCE: Cadence =
 
 /// The validated values of an `exec` spec.
 #[derive(Clone)]
-struct Program {
+struct ExecSourceSpec {
     command: String,
     /// A port that overrides the port of every address.
     port: Option<NonZeroU16>,
 }
 
-impl Program {
+impl ExecSourceSpec {
     fn read(mut keys: Keys) -> Result<Self, SpecError> {
         let command = keys.take_required("command", "command=\"cat /etc/seeds\"")?;
         Ok(Self { command, port: keys.take_port()? })
     }
 }
 
-impl Source for Program {
+impl Source for ExecSourceSpec {
     fn connect(&self, default_port: u16) -> Result<Box<dyn Discover>, SpecError> {
-        Ok(Box::new(Provider { program: self.clone(), names: Names::new(default_port) }))
+        Ok(Box::new(Provider { spec: self.clone(), resolver: HostNameResolver::new(default_port) }))
     }
 }
 
 /// The `exec` provider, ready to be polled.
 struct Provider {
-    program: Program,
-    names: Names,
+    spec: ExecSourceSpec,
+    resolver: HostNameResolver,
 }
 
 impl Provider {
     async fn poll(&self) -> Result<Seeds, String> {
-        let printed = command::run(&self.program.command, TIME, listed::LIMIT).await;
+        let printed = command::run(&self.spec.command, COMMAND_TIMEOUT, listed::MAX_DOCUMENT_BYTES).await;
         let printed = printed.map_err(|fault| format!("the command {fault}"))?;
-        let seeds = listed::seeds(&printed, self.program.port, &self.names).await;
+        let seeds = listed::seeds(&printed, self.spec.port, &self.resolver).await;
         seeds.map_err(|fault| format!("the command's output {fault}"))
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 
 use crate::{
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
-    hosts::Names,
+    hosts::HostNameResolver,
     listed,
     path::expand_path,
     registration::{Registration, Source},
@@ -29,7 +29,7 @@ const NAME: &str = "file";
 /// This provider's entry in the registry.
 pub(crate) const REGISTRATION: Registration = Registration {
     schema: &Schema { provider: NAME, keys: &["path", "port"], secrets: &[] },
-    read: |keys| Ok(Arc::new(List::read(keys)?)),
+    read: |keys| Ok(Arc::new(FileSourceSpec::read(keys)?)),
 };
 
 /// Poll intervals. Both are short, because reading a file is cheap and edits should take effect soon. Names in the file
@@ -39,13 +39,13 @@ const CADENCE: Cadence =
 
 /// The validated values of a `file` spec.
 #[derive(Clone)]
-struct List {
+struct FileSourceSpec {
     path: PathBuf,
     /// A port that overrides the port of every address.
     port: Option<NonZeroU16>,
 }
 
-impl List {
+impl FileSourceSpec {
     fn read(mut keys: Keys) -> Result<Self, SpecError> {
         let path = keys.take_required("path", "path=/etc/chronik-agent/seeds")?;
         let path = expand_path(&path).map_err(|problem| keys.bad_value("path", &path, problem))?;
@@ -53,12 +53,12 @@ impl List {
     }
 }
 
-impl Source for List {
+impl Source for FileSourceSpec {
     fn connect(&self, default_port: u16) -> Result<Box<dyn Discover>, SpecError> {
         Ok(Box::new(Provider {
-            list: self.clone(),
-            names: Names::new(default_port),
-            reading: Arc::new(Semaphore::new(1)),
+            spec: self.clone(),
+            resolver: HostNameResolver::new(default_port),
+            read_permit: Arc::new(Semaphore::new(1)),
         }))
     }
 
@@ -69,16 +69,16 @@ impl Source for List {
 
 /// The `file` provider, ready to be polled.
 struct Provider {
-    list: List,
-    names: Names,
+    spec: FileSourceSpec,
+    resolver: HostNameResolver,
     /// Held while the file is being read, so that a hung disk blocks one thread rather than one more on every poll.
-    reading: Arc<Semaphore>,
+    read_permit: Arc<Semaphore>,
 }
 
 impl Provider {
     async fn poll(&self) -> Result<Seeds, String> {
-        let path = self.list.path.clone();
-        let Ok(turn) = Arc::clone(&self.reading).try_acquire_owned() else {
+        let path = self.spec.path.clone();
+        let Ok(turn) = Arc::clone(&self.read_permit).try_acquire_owned() else {
             return Err(format!(
                 "{} is still being read by an earlier poll: is its disk responding?",
                 path.display()
@@ -90,9 +90,9 @@ impl Provider {
             read
         });
         let document = read.await.map_err(|e| e.to_string())?;
-        let shown = self.list.path.display();
+        let shown = self.spec.path.display();
         let document = document.map_err(|fault| format!("{shown} {fault}"))?;
-        let seeds = listed::seeds(&document, self.list.port, &self.names).await;
+        let seeds = listed::seeds(&document, self.spec.port, &self.resolver).await;
         seeds.map_err(|fault| format!("{shown} {fault}"))
     }
 }
@@ -100,7 +100,9 @@ impl Provider {
 /// Reads the file, which must be a regular file: a pipe or device would not return the same list on the next poll.
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let regular = std::fs::metadata(path).and_then(|metadata| text::require_regular(&metadata));
-    regular.and_then(|()| text::read_bytes(path, listed::LIMIT)).map_err(|e| format!("cannot be read: {e}"))
+    regular
+        .and_then(|()| text::read_bytes(path, listed::MAX_DOCUMENT_BYTES))
+        .map_err(|e| format!("cannot be read: {e}"))
 }
 
 #[async_trait]

@@ -9,7 +9,7 @@ use crate::{
     address::{self, Address, AddressFault, Host},
     checked,
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
-    hosts::Names,
+    hosts::HostNameResolver,
     registration::{Registration, Source},
     spec::{
         error::SpecError,
@@ -25,7 +25,7 @@ pub(crate) const ADDRS: &str = "addrs";
 /// This provider's entry in the registry.
 pub(crate) const REGISTRATION: Registration = Registration {
     schema: &Schema { provider: NAME, keys: &[ADDRS], secrets: &[] },
-    read: |keys| Ok(Arc::new(List::read(keys)?)),
+    read: |keys| Ok(Arc::new(StaticSourceSpec::read(keys)?)),
 };
 
 /// Maximum number of addresses in the list, far more than are needed to find one member.
@@ -38,16 +38,16 @@ const CADENCE: Cadence =
 
 /// The validated addresses of a `static` spec. Never empty.
 #[derive(Clone)]
-struct List(Vec<Address>);
+struct StaticSourceSpec(Vec<Address>);
 
-impl List {
+impl StaticSourceSpec {
     /// Parses `addrs`, a list of addresses separated by commas or whitespace.
     fn read(mut keys: Keys) -> Result<Self, SpecError> {
         let text = keys.take_required(ADDRS, "addrs=10.0.0.1:7946,node-2.example.com")?;
         let mut addrs = Vec::new();
-        for addr in address::words(address::without_brackets(&text)).map(address::authority) {
+        for addr in address::split_list(address::without_brackets(&text)).map(address::authority) {
             let read: Address = addr.parse().map_err(|e| keys.bad_value(ADDRS, addr, e))?;
-            if let Some(remedy) = fault_of(&read) {
+            if let Some(remedy) = invalid_address_message(&read) {
                 return Err(keys.bad_value(ADDRS, addr, remedy));
             }
             addrs.push(read);
@@ -55,7 +55,7 @@ impl List {
         if addrs.is_empty() {
             return Err(keys.bad_value(ADDRS, &text, "lists no address: write addrs=HOST:PORT,HOST"));
         }
-        match too_many(addrs.len()) {
+        match too_many_message(addrs.len()) {
             Some(problem) => Err(keys.conflict(problem)),
             None => Ok(Self(addrs)),
         }
@@ -63,7 +63,7 @@ impl List {
 }
 
 /// Creates a `static` source from addresses that are already parsed.
-pub(crate) fn of_addrs(addrs: &[SocketAddr]) -> Result<Arc<dyn Source>, SpecError> {
+pub(crate) fn from_addrs(addrs: &[SocketAddr]) -> Result<Arc<dyn Source>, SpecError> {
     let checked = |addr: &SocketAddr| {
         let bad = |remedy| SpecError::BadValue {
             provider: NAME,
@@ -73,47 +73,47 @@ pub(crate) fn of_addrs(addrs: &[SocketAddr]) -> Result<Arc<dyn Source>, SpecErro
         };
         let port = NonZeroU16::new(addr.port()).ok_or_else(|| bad(AddressFault::Port.to_string()))?;
         let read = Address { host: Host::Ip(addr.ip()), port: Some(port) };
-        match fault_of(&read) {
+        match invalid_address_message(&read) {
             Some(remedy) => Err(bad(remedy)),
             None => Ok(read),
         }
     };
-    match too_many(addrs.len()) {
+    match too_many_message(addrs.len()) {
         Some(problem) => Err(SpecError::Conflict { provider: NAME, problem }),
-        None => Ok(Arc::new(List(addrs.iter().map(checked).collect::<Result<_, _>>()?))),
+        None => Ok(Arc::new(StaticSourceSpec(addrs.iter().map(checked).collect::<Result<_, _>>()?))),
     }
 }
 
 /// Returns an error message, with the fix, if `addr` cannot identify a reachable host.
-fn fault_of(addr: &Address) -> Option<String> {
+fn invalid_address_message(addr: &Address) -> Option<String> {
     let fault = match &addr.host {
-        Host::Ip(ip) => checked::fault(ip.to_canonical())?,
+        Host::Ip(ip) => checked::invalid_seed_reason(ip.to_canonical())?,
         Host::Name(_) => return None,
     };
     Some(format!("{fault}: give the address of one host"))
 }
 
-fn too_many(count: usize) -> Option<String> {
+fn too_many_message(count: usize) -> Option<String> {
     let problem = || format!("addrs lists {count} addresses: {MAX_ADDRS} at most, and a few are enough");
     (count > MAX_ADDRS).then(problem)
 }
 
-impl Source for List {
+impl Source for StaticSourceSpec {
     fn connect(&self, default_port: u16) -> Result<Box<dyn Discover>, SpecError> {
-        Ok(Box::new(Provider { list: self.clone(), names: Names::new(default_port) }))
+        Ok(Box::new(Provider { list: self.clone(), resolver: HostNameResolver::new(default_port) }))
     }
 }
 
 /// The `static` provider, ready to be polled.
 struct Provider {
-    list: List,
-    names: Names,
+    list: StaticSourceSpec,
+    resolver: HostNameResolver,
 }
 
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        let found = self.names.look_up(&self.list.0).await;
+        let found = self.resolver.look_up(&self.list.0).await;
         found.map_err(|message| DiscoverError { provider: NAME, kind: FailureKind::Unavailable, message })
     }
 

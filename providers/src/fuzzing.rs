@@ -39,11 +39,11 @@ pub fn spec(data: &[u8]) {
                 Err(error) => assert!(printed.contains(REDACTED), "{printed}: {error}"),
             }
         }
-        Err(error) => assert!(!error.to_string().is_empty() && is_within(&error, text)),
+        Err(error) => assert!(!error.to_string().is_empty() && has_valid_column(&error, text)),
     }
 }
 
-fn is_within(error: &SpecError, text: &str) -> bool {
+fn has_valid_column(error: &SpecError, text: &str) -> bool {
     let SpecError::Grammar { column, .. } = error else { return true };
     (1..=text.chars().count() + 1).contains(column)
 }
@@ -62,17 +62,17 @@ fn assert_lines(answer: &Result<Seeds, DiscoverError>) {
 #[cfg(feature = "dns")]
 pub fn dns(data: &[u8]) {
     let (asked, answers) = match data {
-        [first, rest @ ..] if first % 2 == 1 => (dns::fuzzing::Asked::Service, rest),
-        [_, rest @ ..] => (dns::fuzzing::Asked::Host, rest),
-        [] => (dns::fuzzing::Asked::Host, data),
+        [first, rest @ ..] if first % 2 == 1 => (dns::fuzzing::FuzzLookupKind::Service, rest),
+        [_, rest @ ..] => (dns::fuzzing::FuzzLookupKind::Host, rest),
+        [] => (dns::fuzzing::FuzzLookupKind::Host, data),
     };
-    assert_lines(&dns::fuzzing::ask(asked, answers));
+    assert_lines(&dns::fuzzing::look_up_with_responses(asked, answers));
 }
 
 /// Fuzzes EC2 response handling, with pages separated by zero bytes. Also parses the whole input as ECS task metadata.
 #[cfg(feature = "aws")]
 pub fn ec2(data: &[u8]) {
-    assert_lines(&aws::fuzzing::ask(data));
+    assert_lines(&aws::fuzzing::poll_with_responses(data));
 }
 
 #[cfg(test)]
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_target_takes_every_input() {
+    fn fuzz_targets_pass_on_corpus_and_mutations() {
         for (name, target) in TARGETS {
             replay::replay(name, *target);
         }

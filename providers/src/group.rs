@@ -6,9 +6,9 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 
 /// A child process whose whole process group is killed on drop.
-pub(crate) struct Group(pub(crate) Child);
+pub(crate) struct ShellProcessGroup(pub(crate) Child);
 
-impl Group {
+impl ShellProcessGroup {
     /// Starts a shell command with its standard output piped. `complaints` is its standard error.
     ///
     /// # Errors
@@ -27,7 +27,7 @@ impl Group {
     }
 }
 
-impl Drop for Group {
+impl Drop for ShellProcessGroup {
     fn drop(&mut self) {
         // A reaped process no longer has an id: its group id may have been reused.
         let id = self.0.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);

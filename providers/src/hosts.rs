@@ -17,32 +17,37 @@ use crate::{
 };
 
 /// Maximum number of concurrent lookups. Each occupies one of the 512 threads in the runtime's blocking pool.
-const LOOKUPS: usize = 64;
+const MAX_CONCURRENT_LOOKUPS: usize = 64;
 
 /// The time within which lookups normally complete.
-const USUAL: Duration = Duration::from_secs(3);
+const SOFT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum time to wait for lookups. If a name server or firewall drops AAAA queries, the C library tries three times
 /// for five seconds each, and then still returns the IPv4 address.
-const LONGEST: Duration = Duration::from_secs(16);
+const HARD_TIMEOUT: Duration = Duration::from_secs(16);
 
 /// The host name resolver for one provider.
 #[derive(Debug)]
-pub(crate) struct Names {
+pub(crate) struct HostNameResolver {
     default_port: u16,
-    usual: Duration,
-    longest: Duration,
+    soft_timeout: Duration,
+    hard_timeout: Duration,
     /// True if some lookups were slow on the previous poll, in which case the next poll waits for all of them. On the
     /// first such poll, slow lookups do not delay the addresses that are already resolved.
-    are_slow: AtomicBool,
+    was_slow: AtomicBool,
 }
 
 /// The result of one lookup: the name's index in the list, and its addresses or an error message.
-type Answer = (usize, Result<Vec<SocketAddr>, String>);
+type IndexedHostLookup = (usize, Result<Vec<SocketAddr>, String>);
 
-impl Names {
+impl HostNameResolver {
     pub(crate) fn new(default_port: u16) -> Self {
-        Self { default_port, usual: USUAL, longest: LONGEST, are_slow: AtomicBool::new(false) }
+        Self {
+            default_port,
+            soft_timeout: SOFT_TIMEOUT,
+            hard_timeout: HARD_TIMEOUT,
+            was_slow: AtomicBool::new(false),
+        }
     }
 
     /// Resolves all names in a list. A name that cannot be resolved produces a warning.
@@ -55,7 +60,7 @@ impl Names {
             let answer = lookup(&addr.host, addr.port_or(default_port)).await;
             (place, answer)
         });
-        let answers = self.gather(lookups.buffer_unordered(LOOKUPS)).await;
+        let answers = self.gather(lookups.buffer_unordered(MAX_CONCURRENT_LOOKUPS)).await;
         let mut answers = BTreeMap::from_iter(answers);
         let mut seeds = Seeds::default();
         for (place, addr) in list.iter().enumerate() {
@@ -69,15 +74,15 @@ impl Names {
     }
 
     /// Collects the lookup results that arrive in time.
-    async fn gather(&self, lookups: impl Stream<Item = Answer>) -> Vec<Answer> {
+    async fn gather(&self, lookups: impl Stream<Item = IndexedHostLookup>) -> Vec<IndexedHostLookup> {
         let (mut lookups, mut answers) = (pin!(lookups), vec![]);
         let all = async {
             while let Some(answer) = lookups.next().await {
                 answers.push(answer);
             }
         };
-        let are_slow = timeout(self.usual, all).await.is_err();
-        let were_slow = self.are_slow.swap(are_slow, Ordering::Relaxed);
+        let are_slow = timeout(self.soft_timeout, all).await.is_err();
+        let were_slow = self.was_slow.swap(are_slow, Ordering::Relaxed);
         if are_slow {
             let more = async {
                 let mut has_address = answers.iter().any(|(_, answer)| answer.is_ok());
@@ -88,7 +93,7 @@ impl Names {
                 }
             };
             // On timeout, keep the results received so far.
-            timeout(self.longest.saturating_sub(self.usual), more).await.ok();
+            timeout(self.hard_timeout.saturating_sub(self.soft_timeout), more).await.ok();
         }
         answers
     }
@@ -108,13 +113,16 @@ mod tests {
     use crate::address::HostName;
 
     /// Returns a name with an overlong label, so that its lookup fails before any DNS query is sent.
-    fn unknown() -> Address {
+    fn unresolvable_address() -> Address {
         Address { host: Host::Name(HostName::unchecked("a".repeat(64))), port: None }
     }
 
     #[tokio::test]
-    async fn a_failed_lookup_is_a_warning_beside_the_addresses_found() {
-        let seeds = Names::new(1).look_up(&[unknown(), "10.0.0.1:2".parse().unwrap()]).await.unwrap();
+    async fn failed_lookup_is_a_warning_if_others_succeed() {
+        let seeds = HostNameResolver::new(1)
+            .look_up(&[unresolvable_address(), "10.0.0.1:2".parse().unwrap()])
+            .await
+            .unwrap();
         assert_eq!(seeds.addrs, ["10.0.0.1:2".parse().unwrap()]);
         let [warning] = seeds.warnings.as_slice() else { panic!("{seeds:?}") };
         let expected = format!("{}: the name cannot be looked up: ", "a".repeat(64));
@@ -122,33 +130,39 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_found_is_a_failure() {
-        let error = Names::new(1).look_up(&[unknown(), unknown()]).await.unwrap_err();
+    async fn fails_if_no_name_resolves() {
+        let error = HostNameResolver::new(1)
+            .look_up(&[unresolvable_address(), unresolvable_address()])
+            .await
+            .unwrap_err();
         assert_eq!(error.lines().count(), 1, "{error}");
     }
 
     /// Simulates lookups that take the given numbers of milliseconds, and returns the indexes of those that finish in
     /// time.
-    async fn gathered(names: &Names, took: &[u64]) -> Vec<usize> {
+    async fn finished_in_time(names: &HostNameResolver, took: &[u64]) -> Vec<usize> {
         let lookups = stream::iter(took.iter().enumerate()).map(async |(place, took)| {
             timeout(Duration::from_millis(*took), std::future::pending::<()>()).await.ok();
             (place, Ok(vec![SocketAddr::from(([10, 0, 0, 1], 1))]))
         });
-        let answers = names.gather(lookups.buffer_unordered(LOOKUPS)).await;
+        let answers = names.gather(lookups.buffer_unordered(MAX_CONCURRENT_LOOKUPS)).await;
         let mut places: Vec<_> = answers.into_iter().map(|(place, _)| place).collect();
         places.sort_unstable();
         places
     }
 
     #[tokio::test]
-    async fn names_that_take_long_are_found_and_hold_up_no_others_at_the_first_time() {
-        let names =
-            Names { usual: Duration::from_millis(50), longest: Duration::from_secs(10), ..Names::new(1) };
-        assert_eq!(gathered(&names, &[0, 200]).await, [0], "the first poll has what is there");
-        assert_eq!(gathered(&names, &[0, 200]).await, [0, 1], "the next one all");
-        assert_eq!(gathered(&names, &[0, 0]).await, [0, 1]);
-        assert_eq!(gathered(&names, &[200, 60_000]).await, [0], "nothing is there before");
-        let names = Names { longest: Duration::from_millis(100), ..names };
-        assert_eq!(gathered(&names, &[0, 60_000]).await, [0], "and there is an end");
+    async fn slow_lookups_are_skipped_on_first_poll_and_awaited_on_next() {
+        let names = HostNameResolver {
+            soft_timeout: Duration::from_millis(50),
+            hard_timeout: Duration::from_secs(10),
+            ..HostNameResolver::new(1)
+        };
+        assert_eq!(finished_in_time(&names, &[0, 200]).await, [0], "the first poll has what is there");
+        assert_eq!(finished_in_time(&names, &[0, 200]).await, [0, 1], "the next one all");
+        assert_eq!(finished_in_time(&names, &[0, 0]).await, [0, 1]);
+        assert_eq!(finished_in_time(&names, &[200, 60_000]).await, [0], "nothing is there before");
+        let names = HostNameResolver { hard_timeout: Duration::from_millis(100), ..names };
+        assert_eq!(finished_in_time(&names, &[0, 60_000]).await, [0], "and there is an end");
     }
 }

@@ -6,12 +6,12 @@ pub(crate) fn one_line(text: &str) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// Maximum number of characters that [`short`] keeps.
+/// Maximum number of characters that [`one_line_excerpt`] keeps.
 #[cfg(any(feature = "aws", feature = "exec", feature = "file"))]
-const SHORT: usize = 64;
+const MAX_EXCERPT_CHARS: usize = 64;
 
 /// Collapses `text` to one line and truncates it. Used for ids and invalid addresses in messages.
 #[cfg(any(feature = "aws", feature = "exec", feature = "file"))]
-pub(crate) fn short(text: &str) -> String {
-    one_line(text).chars().take(SHORT).collect()
+pub(crate) fn one_line_excerpt(text: &str) -> String {
+    one_line(text).chars().take(MAX_EXCERPT_CHARS).collect()
 }

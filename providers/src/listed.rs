@@ -8,13 +8,13 @@ use crate::{
     address::{self, Address},
     checked::MAX_ADDRS,
     discovery::Seeds,
-    hosts::Names,
-    line::short,
+    hosts::HostNameResolver,
+    line::one_line_excerpt,
     text,
 };
 
 /// Size limit of a document: [`MAX_ADDRS`] names of the maximum length, which is 253.
-pub(crate) const LIMIT: usize = 4 << 20;
+pub(crate) const MAX_DOCUMENT_BYTES: usize = 4 << 20;
 
 /// Limit on the values in a JSON document, which take many times their size in memory. Allows one Prometheus group with a few
 /// labels for each address.
@@ -26,15 +26,19 @@ const MAX_REPORTED: usize = 8;
 /// Parses a document without resolving names, and returns its problems.
 #[cfg(feature = "file")]
 pub(crate) fn problems(document: &[u8]) -> Vec<String> {
-    Listed::read(document).map_or_else(|problem| vec![problem], |listed| listed.warnings)
+    ParsedAddressList::read(document).map_or_else(|problem| vec![problem], |listed| listed.warnings)
 }
 
 /// Parses a document and resolves the names in it. If `port` is set, it overrides the port of every address.
 ///
 /// # Errors
 /// Returns a message that completes "the document ".
-pub(crate) async fn seeds(document: &[u8], port: Option<NonZeroU16>, names: &Names) -> Result<Seeds, String> {
-    let Listed { mut addrs, mut warnings, .. } = Listed::read(document)?;
+pub(crate) async fn seeds(
+    document: &[u8],
+    port: Option<NonZeroU16>,
+    names: &HostNameResolver,
+) -> Result<Seeds, String> {
+    let ParsedAddressList { mut addrs, mut warnings, .. } = ParsedAddressList::read(document)?;
     if addrs.is_empty() {
         return Ok(Seeds::default());
     }
@@ -49,7 +53,7 @@ pub(crate) async fn seeds(document: &[u8], port: Option<NonZeroU16>, names: &Nam
 
 /// The addresses parsed from a document.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Listed {
+struct ParsedAddressList {
     /// The valid addresses, in document order.
     addrs: Vec<Address>,
     /// One-line warnings about entries that are not valid addresses.
@@ -62,7 +66,7 @@ struct Listed {
     is_truncated: bool,
 }
 
-impl Listed {
+impl ParsedAddressList {
     /// Parses a document: lines of addresses or DNS records, a JSON list of addresses, or Prometheus groups with `targets`.
     ///
     /// # Errors
@@ -72,12 +76,12 @@ impl Listed {
         let text = text::decode_commented(document).map_err(|e| format!("cannot be read: {e}"))?;
         let mut listed = Self::default();
         if is_json(&text) {
-            if listed.take_json(&parse_json(&text)?)? == 0 {
+            if listed.add_json(&parse_json(&text)?)? == 0 {
                 return Ok(listed);
             }
         } else {
             for (line, number) in address::without_brackets(&text).lines().zip(1..) {
-                listed.take_line(line, number);
+                listed.add_line(line, number);
                 if listed.is_truncated {
                     break;
                 }
@@ -98,7 +102,7 @@ impl Listed {
         }
     }
 
-    fn take_line(&mut self, line: &str, number: usize) {
+    fn add_line(&mut self, line: &str, number: usize) {
         let line = without_comment(line);
         // The longest DNS record that is recognised has eight fields.
         let fields: Vec<_> = line.split_whitespace().take(9).collect();
@@ -111,25 +115,25 @@ impl Listed {
                 if [priority, weight, port].iter().all(is_number) =>
             {
                 if target != "." {
-                    self.take(&format!("{target}:{port}"), Some(number));
+                    self.add_entry(&format!("{target}:{port}"), Some(number));
                 }
             }
             [_, _, "IN", "A" | "AAAA", ip]
             | [_, "has", "address", ip]
             | [_, "has", "IPv6", "address", ip] => {
-                self.take(ip, Some(number));
+                self.add_entry(ip, Some(number));
             }
             [_, _, "IN", "CNAME" | "NS", _] => {}
             // The dashes are those of a YAML list.
             _ => {
-                let words = address::words(line).filter(|word| !matches!(*word, "-" | "---"));
-                words.for_each(|word| self.take(word, Some(number)));
+                let words = address::split_list(line).filter(|word| !matches!(*word, "-" | "---"));
+                words.for_each(|word| self.add_entry(word, Some(number)));
             }
         }
     }
 
     /// Adds the addresses from a JSON list, and returns the number of entries, valid or not.
-    fn take_json(&mut self, list: &Value) -> Result<usize, String> {
+    fn add_json(&mut self, list: &Value) -> Result<usize, String> {
         let fault = "is JSON, but not a list of addresses: write [\"10.0.0.1:7946\"], or Prometheus' \
          [{\"targets\": […]}]";
         let mut words = 0;
@@ -139,14 +143,14 @@ impl Listed {
                 None => std::slice::from_ref(item),
             };
             for target in targets {
-                self.take(target.as_str().ok_or(fault)?.trim(), None);
+                self.add_entry(target.as_str().ok_or(fault)?.trim(), None);
                 words += 1;
             }
         }
         Ok(words)
     }
 
-    fn take(&mut self, word: &str, line: Option<usize>) {
+    fn add_entry(&mut self, word: &str, line: Option<usize>) {
         if self.is_truncated {
             return;
         }
@@ -166,7 +170,7 @@ impl Listed {
                     Ok(_) => "is a number, not an address: write a port as HOST:PORT".to_owned(),
                     Err(_) => fault.to_string(),
                 };
-                self.warnings.push(format!("{place}`{}` {fault}", short(word)));
+                self.warnings.push(format!("{place}`{}` {fault}", one_line_excerpt(word)));
             }
         }
     }
@@ -200,7 +204,7 @@ mod tests {
     use super::*;
 
     fn read(document: &str) -> Result<(Vec<String>, Vec<String>), String> {
-        let listed = Listed::read(document.as_bytes())?;
+        let listed = ParsedAddressList::read(document.as_bytes())?;
         let shown = |addr: &Address| match addr.port {
             Some(port) => format!("{} {port}", addr.host),
             None => addr.host.to_string(),
@@ -209,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_that_list_addresses() {
+    fn parses_every_supported_list_format() {
         let one = ["10.0.0.1 7946", "node-2.example.com", "fd00::1 1"];
         for document in [
             "10.0.0.1:7946\nnode-2.example.com\n[fd00::1]:1\n",
@@ -235,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn dns_records_give_their_target() {
+    fn extracts_target_from_dns_records() {
         for (line, addr) in [
             ("0 5 8301 node-2.test.", "node-2.test. 8301"),
             ("_a._udp.test.\t30\tIN\tSRV\t0 5 8301 node-2.test.", "node-2.test. 8301"),
@@ -248,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn long_lists_are_cut_with_a_warning() {
+    fn truncates_long_list_with_warning() {
         let (addrs, warnings) =
             read(&(1..=20_000).map(|port| format!("a:{port} ")).collect::<String>()).unwrap();
         assert_eq!((addrs.len(), addrs.last().unwrap().as_str()), (MAX_ADDRS, "a 16384"));
@@ -261,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_is_no_address_is_a_warning_beside_the_others() {
+    fn skips_invalid_entry_with_warning() {
         let bad_port = "has a bad port: a port is a number from 1 to 65535";
         let listed = read("10.0.0.1\n\n10.0.0.2:x 10.0.0.3\n").unwrap();
         assert_eq!(listed.0, ["10.0.0.1", "10.0.0.3"]);
@@ -270,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_that_list_none() {
+    fn rejects_document_without_valid_addresses() {
         for (document, fault) in [
             ("", "lists no address"),
             ("# nothing yet\n", "lists no address"),
@@ -284,6 +288,6 @@ mod tests {
             assert_eq!(read(document), Err(fault.to_owned()), "{document}");
         }
         assert!(read("[1]").is_err() && read("[[]]").is_err() && read(r#"[{"a": 1}]"#).is_err());
-        assert!(Listed::read(b"a\nb\xff").unwrap_err().contains("line 2 is not valid UTF-8"));
+        assert!(ParsedAddressList::read(b"a\nb\xff").unwrap_err().contains("line 2 is not valid UTF-8"));
     }
 }

@@ -4,7 +4,7 @@
 use crate::spec::REDACTED;
 
 /// Names under which credentials appear as headers, query parameters or JSON fields. Matching ignores case.
-const NAMES: [&str; 8] = [
+const CREDENTIAL_NAMES: [&str; 8] = [
     "x-amz-security-token",
     "securitytoken",
     "sessiontoken",
@@ -34,7 +34,8 @@ pub(crate) fn mask(text: &str) -> String {
         if starts_with_key_id(rest) {
             masked.push_str(REDACTED);
             rest = &rest[KEY_ID_LENGTH..];
-        } else if let Some(Named { name, value }) = named(rest).filter(|_| begins) {
+        } else if let Some(NamedCredential { name, value }) = parse_named_credential(rest).filter(|_| begins)
+        {
             masked.push_str(name);
             masked.push_str(REDACTED);
             rest = &rest[name.len() + value.len()..];
@@ -54,17 +55,17 @@ fn starts_with_key_id(text: &str) -> bool {
 }
 
 /// A named credential at the beginning of a text.
-struct Named<'a> {
+struct NamedCredential<'a> {
     /// The credential's name, and the separators up to its value.
     name: &'a str,
     /// The credential. Never empty.
     value: &'a str,
 }
 
-fn named(text: &str) -> Option<Named<'_>> {
+fn parse_named_credential(text: &str) -> Option<NamedCredential<'_>> {
     let is_first =
         |name: &&&str| text.get(..name.len()).is_some_and(|first| first.eq_ignore_ascii_case(name));
-    let (_, rest) = text.split_at(NAMES.iter().find(is_first)?.len());
+    let (_, rest) = text.split_at(CREDENTIAL_NAMES.iter().find(is_first)?.len());
     let value = rest.trim_start_matches(['"', '\'', ' ', ':', '=', '>']);
     let assignment = &rest[..rest.len() - value.len()];
     // Require a separator, because ordinary prose may also contain a word such as "signature".
@@ -73,7 +74,7 @@ fn named(text: &str) -> Option<Named<'_>> {
         |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | ',' | ';' | '&' | '<' | ')' | ']' | '}');
     let (name, value) = text.split_at(text.len() - value.len());
     let value = &value[..value.find(ends).unwrap_or(value.len())];
-    (!value.is_empty()).then_some(Named { name, value })
+    (!value.is_empty()).then_some(NamedCredential { name, value })
 }
 
 #[cfg(test)]
@@ -81,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signed_request_that_a_proxy_quotes_shows_no_credential() {
+    fn redacts_credentials_in_echoed_signed_request() {
         let id = "ASIAIOSFODNN7EXAMPLE";
         let cases = [
             (
@@ -108,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn other_words_stay_as_they_are() {
+    fn leaves_text_without_credentials_unchanged() {
         for text in [
             "the request signature we calculated does not match: check the key",
             "IncompleteSignature: the header has no date",

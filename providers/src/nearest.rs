@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slip_is_offered_the_word_that_was_meant() {
+    fn suggests_intended_word_for_typo() {
         let flags = ["bind", "bootstrap-expect", "cluster", "http-allow-host", "join", "node-name", "tag"];
         let keys = ["tag_key", "tag_value", "tag.KEY", "region", "addr_type", "access_key_id", "states"];
         let paths = ["/v1/members", "/v1/rtt", "/v1/server", "/v1/bootstrap/reset", "/livez"];
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn another_word_is_offered_nothing() {
+    fn suggests_nothing_for_unrelated_word() {
         for word in ["", "q", "zz", "xyz", "port", "members"] {
             assert_eq!(nearest(word, ["status", "role", "tag", "index", "wait"]), None, "{word}");
         }

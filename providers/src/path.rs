@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_home_directory_is_expanded_and_other_references_are_rejected() {
+    fn expands_home_directory_and_rejects_other_references() {
         let home = Some(Path::new("/home/me"));
         for (text, expected) in [
             ("~", "/home/me"),

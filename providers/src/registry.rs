@@ -11,7 +11,7 @@ use crate::exec;
 #[cfg(feature = "file")]
 use crate::file;
 use crate::{
-    checked::{Checked, LONGEST_POLL, Reach},
+    checked::{POLL_TIMEOUT, Reach, ValidatingProvider},
     discovery::Discover,
     fixed,
     nearest::nearest,
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The providers compiled into this build.
-const BUILT: &[Registration] = &[
+const ENABLED_PROVIDERS: &[Registration] = &[
     #[cfg(feature = "aws")]
     aws::REGISTRATION,
     #[cfg(feature = "dns")]
@@ -77,7 +77,7 @@ impl Spec {
             pairs::parse(text).map_err(|e| SpecError::Grammar { column: e.column, fault: e.fault })?;
         let provider = pairs.iter().position(|pair| pair.key == "provider");
         let provider = pairs.remove(provider.ok_or(SpecError::NoProvider { known: &NAMES })?).value;
-        let registration = BUILT.iter().find(|built| built.schema.provider == provider);
+        let registration = ENABLED_PROVIDERS.iter().find(|built| built.schema.provider == provider);
         Self::read(registration.ok_or_else(|| unavailable(provider))?, pairs)
     }
 
@@ -86,7 +86,7 @@ impl Spec {
     /// # Errors
     /// Fails if an address cannot be a seed (for example, it has port 0), or if there are too many addresses.
     pub fn of_addrs(addrs: &[SocketAddr]) -> Result<Self, SpecError> {
-        let source = fixed::of_addrs(addrs)?;
+        let source = fixed::from_addrs(addrs)?;
         let value = addrs.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let pairs = vec![Pair { key: fixed::ADDRS.to_owned(), value }];
         Ok(Self { schema: fixed::REGISTRATION.schema, pairs, source })
@@ -132,7 +132,7 @@ impl Spec {
     /// Fails if a secret cannot be read.
     pub fn connect_within(&self, reach: Reach, default_port: u16) -> Result<Box<dyn Discover>, SpecError> {
         let provider = self.source.connect(default_port)?;
-        Ok(Box::new(Checked { name: self.provider(), provider, reach, longest: LONGEST_POLL }))
+        Ok(Box::new(ValidatingProvider { name: self.provider(), provider, reach, timeout: POLL_TIMEOUT }))
     }
 }
 
@@ -177,8 +177,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_provider_is_listed_by_its_name() {
-        let built: Vec<_> = BUILT.iter().map(|built| built.schema.provider).collect();
+    fn provider_name_lists_match_registrations() {
+        let built: Vec<_> = ENABLED_PROVIDERS.iter().map(|built| built.schema.provider).collect();
         assert!(built.iter().all(|name| NAMES.contains(name)), "{built:?}");
         let lacking: Vec<_> = NAMES.into_iter().filter(|name| !built.contains(name)).collect();
         assert!(lacking.iter().all(|name| OPTIONAL.contains(name)), "{lacking:?}");

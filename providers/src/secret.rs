@@ -108,14 +108,14 @@ mod tests {
     }
 
     #[test]
-    fn a_given_secret_is_read_and_not_shown() {
+    fn inline_secret_is_read_and_redacted_in_debug() {
         let given = parse("hunter2");
         assert_eq!(given.read("k").unwrap().expose(), "hunter2");
         assert_eq!(format!("{given:?}"), "Given(<redacted>)");
     }
 
     #[test]
-    fn a_file_is_read_anew_and_trimmed() {
+    fn secret_file_is_reread_and_trimmed() {
         let path = std::env::temp_dir().join(format!("chronik-secret-{}", std::process::id()));
         let source = parse(&format!("file:{}", path.display()));
         for secret in ["one", "two"] {
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn an_environment_variable_is_read() {
+    fn reads_secret_from_environment_variable() {
         let manifest = parse("env:CARGO_MANIFEST_DIR").read("k").unwrap();
         assert!(manifest.expose().ends_with("providers"));
         assert_eq!(
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_are_no_secret_are_refused() {
+    fn rejects_empty_reference_and_redacted_placeholder() {
         for value in ["env:", "file:", "<redacted>"] {
             assert!(SecretSource::parse("k", value).is_err(), "{value}");
         }

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_pipe_is_read_only_if_it_has_a_writer() {
+    fn named_pipe_is_read_only_if_it_has_a_writer() {
         let path = std::env::temp_dir().join(format!("chronik-pipe-{}", std::process::id()));
         assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
         thread::scope(|scope| {

@@ -12,75 +12,84 @@ use crate::{
     aws_faults::error_document,
     black_hole::BlackHole,
     command::{Output, discover},
-    fleet::{Finding, Fleet},
+    fleet::{Fleet, FleetPollSummary},
     http_double::{HttpDouble, Reply},
     imds::{self, Role},
     moto::Moto,
 };
 
 /// Spec keys (region and credentials) that moto and the test doubles accept.
-pub(crate) const KEYS: &str = "region=us-east-1 access_key_id=any secret_access_key=any";
+pub(crate) const REGION_AND_CREDENTIALS: &str = "region=us-east-1 access_key_id=any secret_access_key=any";
 /// The start of the error that a poll returns when no region is configured.
 const NO_REGION: &str =
     "error: aws: no region in the spec, AWS_REGION, a profile, ECS or instance metadata: add region=REGION (";
 /// An EC2 `DescribeInstances` response with no instances.
-const EMPTY: &str = "<DescribeInstancesResponse><reservationSet/></DescribeInstancesResponse>";
+const NO_INSTANCES: &str = "<DescribeInstancesResponse><reservationSet/></DescribeInstancesResponse>";
 /// An EC2 `DescribeInstances` response with one instance.
-pub(crate) const ONE: &str = "<DescribeInstancesResponse><reservationSet><item><instancesSet><item><privateIpAddress>10.0.0.1\
+pub(crate) const ONE_INSTANCE: &str = "<DescribeInstancesResponse><reservationSet><item><instancesSet><item><privateIpAddress>10.0.0.1\
     </privateIpAddress></item></instancesSet></item></reservationSet></DescribeInstancesResponse>";
 
 /// Writes a temporary file private to this test and returns its path.
-fn scratch(name: &str, text: &str) -> String {
+fn write_temp_file(name: &str, text: &str) -> String {
     let path = format!("{}/{name}-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
     std::fs::write(&path, text).unwrap();
     path
 }
 
 /// Asserts that a command exited with `code`, one line on stderr and no addresses, and returns that line.
-fn one_line(output: &Output, code: i32) -> &str {
-    let [line] = output.complaints.as_slice() else { panic!("not one line: {output:?}") };
+fn single_error_line(output: &Output, code: i32) -> &str {
+    let [line] = output.stderr_lines.as_slice() else { panic!("not one line: {output:?}") };
     assert_eq!((output.code, output.addrs.len()), (code, 0), "{output:?}");
     line
 }
 
 #[test]
-fn a_fleet_of_270() {
+fn filters_and_paginates_270_instances() {
     let fleet = Fleet::start();
     let tag = |i: &Value, key: &str, value: &str| i["tags"][key] == value;
     let server = |i: &Value| tag(i, "chronik", "server") && i["state"] == "running";
     // go-discover reads only the first page. moto paginates, so the next assertion proves that all pages are read.
-    assert_eq!(fleet.single_call, 100);
-    let all = Finding { addrs: 270, complaints: vec![] };
-    assert_eq!(fleet.find("tag_key=chronik tag_value=server", "private_v4", &server), all);
-    fleet.find("tag_key=chronik tag_value=server page_size=5", "private_v4", &server);
-    fleet.find("tag.chronik=serv*", "private_v4", &server);
+    assert_eq!(fleet.first_page_len, 100);
+    let all = FleetPollSummary { addrs: 270, warnings: vec![] };
+    assert_eq!(fleet.assert_finds("tag_key=chronik tag_value=server", "private_v4", &server), all);
+    fleet.assert_finds("tag_key=chronik tag_value=server page_size=5", "private_v4", &server);
+    fleet.assert_finds("tag.chronik=serv*", "private_v4", &server);
     let any_case = |i: &Value| server(i) || tag(i, "chronik", "Server");
-    assert_eq!(fleet.find("tag.chronik=?erver", "private_v4", &any_case).addrs, 275);
+    assert_eq!(fleet.assert_finds("tag.chronik=?erver", "private_v4", &any_case).addrs, 275);
     let prod = |i: &Value| server(i) && tag(i, "env", "prod");
-    assert_eq!(fleet.find("tag_key=chronik tag_value=server tag.env=prod", "private_v4", &prod).addrs, 5);
+    assert_eq!(
+        fleet.assert_finds("tag_key=chronik tag_value=server tag.env=prod", "private_v4", &prod).addrs,
+        5
+    );
     let owned = |i: &Value| prod(i) && tag(i, "Owner Name", "a=b");
-    assert_eq!(fleet.find("tag.chronik=server \"tag.Owner Name\"='a=b'", "private_v4", &owned).addrs, 2);
+    assert_eq!(
+        fleet.assert_finds("tag.chronik=server \"tag.Owner Name\"='a=b'", "private_v4", &owned).addrs,
+        2
+    );
     let stopped =
         |i: &Value| tag(i, "chronik", "server") && (i["state"] == "stopped" || i["state"] == "running");
-    assert_eq!(fleet.find("tag.chronik=server states=running,stopped", "private_v4", &stopped).addrs, 274);
-    addresses_of_every_kind(&fleet, &server);
+    assert_eq!(
+        fleet.assert_finds("tag.chronik=server states=running,stopped", "private_v4", &stopped).addrs,
+        274
+    );
+    check_address_types(&fleet, &server);
 }
 
-fn addresses_of_every_kind(fleet: &Fleet, server: &dyn Fn(&Value) -> bool) {
+fn check_address_types(fleet: &Fleet, server: &dyn Fn(&Value) -> bool) {
     let bare = vec!["warning: 260 of 270 instances have no public_v4 address".to_owned()];
-    let public = fleet.find("tag.chronik=server addr_type=public_v4", "public_v4", server);
-    assert_eq!(public, Finding { addrs: 10, complaints: bare });
+    let public = fleet.assert_finds("tag.chronik=server addr_type=public_v4", "public_v4", server);
+    assert_eq!(public, FleetPollSummary { addrs: 10, warnings: bare });
     let v6 = |i: &Value| i["tags"]["chronik"] == "v6";
-    let all = Finding { addrs: 6, complaints: vec![] };
-    assert_eq!(fleet.find("tag.chronik=v6 addr_type=public_v6", "v6", &v6), all);
-    let private = fleet.ask("tag.chronik=v6 addr_type=private_v6");
+    let all = FleetPollSummary { addrs: 6, warnings: vec![] };
+    assert_eq!(fleet.assert_finds("tag.chronik=v6 addr_type=public_v6", "v6", &v6), all);
+    let private = fleet.poll("tag.chronik=v6 addr_type=private_v6");
     assert_eq!(
-        one_line(&private, 2),
+        single_error_line(&private, 2),
         "warning: 3 of 3 instances have no private_v6 address; 3 of them have an IPv6 address: addr_type=public_v6 selects those"
     );
-    let nobody = fleet.ask("tag.chronik=nobody");
-    assert_eq!((nobody.code, nobody.addrs.len(), nobody.complaints.len()), (2, 0, 0));
-    let port = fleet.ask("tag.env=prod port=1");
+    let nobody = fleet.poll("tag.chronik=nobody");
+    assert_eq!((nobody.code, nobody.addrs.len(), nobody.stderr_lines.len()), (2, 0, 0));
+    let port = fleet.poll("tag.env=prod port=1");
     assert!(port.addrs.len() == 5 && port.addrs.iter().all(|addr| addr.ends_with(":1")), "{port:?}");
 }
 
@@ -103,23 +112,26 @@ fn signatures_and_permissions() {
         host's clock (AuthFailure: AWS was not able to validate the provided access credentials, HTTP 401";
     for output in [ask(&id, "wrong", ""), ask("AKIAWRONG", &secret, ""), ask(&id, &secret, "session_token=x")]
     {
-        assert!(one_line(&output, 4).starts_with(wrong), "{output:?}");
+        assert!(single_error_line(&output, 4).starts_with(wrong), "{output:?}");
     }
     let nobody = ask(&key("nobody", "id"), &key("nobody", "secret"), "");
     let denied = "error: aws: not allowed: the role or user needs the permission ec2:DescribeInstances (AccessDenied: ";
-    assert!(one_line(&nobody, 4).starts_with(denied), "{nobody:?}");
+    assert!(single_error_line(&nobody, 4).starts_with(denied), "{nobody:?}");
 }
 
 /// Checks that only tasks of the requested ECS cluster and family are found.
 #[test]
-fn tasks_of_ecs_are_found_by_family_cluster_and_tag() {
+fn filters_ecs_tasks_by_family_cluster_and_tag() {
     let moto = Moto::start();
     let made = moto.fill("tasks", &[]);
     let addr = |task: &str| made[task][0].as_str().unwrap().to_owned() + ":7946";
     let ask = |keys: &str| {
-        let output =
-            discover(&format!("provider=aws service=ecs {keys} endpoint={} {KEYS}", moto.url), 1, &[]);
-        assert_eq!(output.complaints, [""; 0], "{output:?}");
+        let output = discover(
+            &format!("provider=aws service=ecs {keys} endpoint={} {REGION_AND_CREDENTIALS}", moto.url),
+            1,
+            &[],
+        );
+        assert_eq!(output.stderr_lines, [""; 0], "{output:?}");
         output.addrs.into_iter().collect::<std::collections::BTreeSet<_>>()
     };
     let [one, two, other] = ["chronik a", "chronik b", "other a"].map(addr);
@@ -129,24 +141,28 @@ fn tasks_of_ecs_are_found_by_family_cluster_and_tag() {
     assert_eq!(ask("tag.chronik=a ecs_family=chronik"), [one].into());
     assert_eq!(ask("ecs_family=nobody"), [].into());
     let unknown = discover(
-        &format!("provider=aws service=ecs ecs_family=a ecs_cluster=none endpoint={} {KEYS}", moto.url),
+        &format!(
+            "provider=aws service=ecs ecs_family=a ecs_cluster=none endpoint={} {REGION_AND_CREDENTIALS}",
+            moto.url
+        ),
         1,
         &[],
     );
     assert!(
-        one_line(&unknown, 4).starts_with("error: aws: ECS refused the request (ClusterNotFoundException")
+        single_error_line(&unknown, 4)
+            .starts_with("error: aws: ECS refused the request (ClusterNotFoundException")
     );
 }
 
 #[test]
-fn an_instance_knows_its_region_and_its_role() {
+fn reads_region_and_role_from_instance_metadata() {
     let ec2 = HttpDouble::start(|request, _| {
         let signed = request.header("authorization").unwrap_or_default();
         let token = request.header("x-amz-security-token").unwrap_or_default();
         assert!(signed.contains("Credential=ASIAROLE/") && signed.contains("/us-east-1/ec2/"), "{signed}");
         assert_eq!(token, "session");
         assert!(request.body.contains("MaxResults=1000"), "{}", request.body);
-        Reply::Answer(200, "", ONE.to_owned())
+        Reply::Response(200, "", ONE_INSTANCE.to_owned())
     });
     let imds = imds::start(Role::Attached);
     let spec = format!("provider=aws tag.a=b endpoint={}", ec2.url());
@@ -163,12 +179,12 @@ fn an_instance_knows_its_region_and_its_role() {
 }
 
 #[test]
-fn an_instance_without_a_role() {
+fn reports_instance_without_iam_role() {
     let imds = imds::start(Role::Missing);
     let url = imds.url();
     let output = discover("provider=aws tag.a=b", 1, &[("AWS_EC2_METADATA_SERVICE_ENDPOINT", &url)]);
     assert_eq!(
-        one_line(&output, 4),
+        single_error_line(&output, 4),
         "error: aws: no credentials in the spec, the AWS_* environment, a profile, a web identity, ECS or instance \
          metadata: give the instance a role that allows ec2:DescribeInstances (received 404 from IMDS)"
     );
@@ -178,30 +194,31 @@ fn an_instance_without_a_role() {
 fn no_region_anywhere() {
     let output = discover("provider=aws tag.a=b", 1, &[("AWS_EC2_METADATA_DISABLED", "true")]);
     let reason = "AWS_EC2_METADATA_DISABLED disables instance metadata)";
-    assert_eq!(one_line(&output, 4), format!("{NO_REGION}{reason}"));
+    assert_eq!(single_error_line(&output, 4), format!("{NO_REGION}{reason}"));
 }
 
 /// Simulates an instance whose region and IAM role become available after the agent has started.
 #[test]
-fn a_region_and_a_role_that_come_late_are_found() {
-    let ec2 = HttpDouble::start(|_, _| Reply::Answer(200, "", ONE.to_owned()));
+fn finds_region_and_role_that_appear_after_startup() {
+    let ec2 = HttpDouble::start(|_, _| Reply::Response(200, "", ONE_INSTANCE.to_owned()));
     let imds = imds::start_late().url();
     let spec = format!("provider=aws tag.a=b endpoint={}", ec2.url());
     let output = discover(&spec, 3, &[("AWS_EC2_METADATA_SERVICE_ENDPOINT", &imds)]);
     assert_eq!((output.code, output.addrs), (0, vec!["10.0.0.1:7946".to_owned()]));
-    let [region, role] = output.complaints.as_slice() else { panic!("{:?}", output.complaints) };
+    let [region, role] = output.stderr_lines.as_slice() else { panic!("{:?}", output.stderr_lines) };
     assert!(region.starts_with(NO_REGION), "{region}");
     assert!(role.starts_with("error: aws: no credentials in the spec,"), "{role}");
 }
 
 #[test]
-fn credentials_that_cannot_be_had() {
-    let (good, broken) = (scratch("good", "[profile a]\n"), scratch("broken", "garbage\n[profile x\n"));
-    let assert_fails = |keys: &str, env: &[(&str, &str)], sentence: &str| {
+fn reports_why_credentials_are_unavailable() {
+    let (good, broken) =
+        (write_temp_file("good", "[profile a]\n"), write_temp_file("broken", "garbage\n[profile x\n"));
+    let assert_fails = |keys: &str, env: &[(&str, &str)], message: &str| {
         let spec = format!("provider=aws tag.a=b region=us-east-1 {keys}");
         let output = discover(&spec, 1, &[&[("AWS_EC2_METADATA_DISABLED", "true")], env].concat());
-        let line = one_line(&output, 4);
-        assert!(line.starts_with(&format!("error: aws: {sentence}")), "{line}");
+        let line = single_error_line(&output, 4);
+        assert!(line.starts_with(&format!("error: aws: {message}")), "{line}");
     };
     let undefined = "profile `nope` was not defined: could not find source profile nope";
     let nothing = "no credentials in the spec, the AWS_* environment, a profile, a web identity, ECS or instance metadata: \
@@ -225,29 +242,29 @@ fn credentials_that_cannot_be_had() {
 }
 
 #[test]
-fn the_region_is_found_in_this_order() {
+fn region_sources_are_tried_in_order() {
     let ec2 = HttpDouble::start(|request, _| {
         let signed = request.header("authorization").unwrap_or_default();
         let region = signed.split('/').nth(2).unwrap_or_default();
         let code = format!(
             "<Response><Errors><Error><Code>Seen</Code><Message>{region}</Message></Error></Errors></Response>"
         );
-        Reply::Answer(400, "", code)
+        Reply::Response(400, "", code)
     });
     let ecs = HttpDouble::start(|request, _| match request.path.as_str() {
         "/v4/x/task" => {
-            Reply::Answer(200, "", r#"{"TaskARN":"arn:aws:ecs:eu-north-1:1:task/c/t"}"#.to_owned())
+            Reply::Response(200, "", r#"{"TaskARN":"arn:aws:ecs:eu-north-1:1:task/c/t"}"#.to_owned())
         }
-        _ => Reply::Answer(404, "", String::new()),
+        _ => Reply::Response(404, "", String::new()),
     });
     let (imds, ecs) = (imds::start(Role::Attached).url(), ecs.url() + "/v4/x");
     let profile = "region = ap-south-1\naws_access_key_id = AKIAPROFILE\naws_secret_access_key = x";
-    let config = scratch("region", &format!("[profile there]\n{profile}\n"));
+    let config = write_temp_file("region", &format!("[profile there]\n{profile}\n"));
     let always = [("AWS_EC2_METADATA_SERVICE_ENDPOINT", imds.as_str()), ("AWS_CONFIG_FILE", config.as_str())];
     let seen = |keys: &str, env: &[(&str, &str)]| {
         let spec = format!("provider=aws tag.a=b endpoint={} {keys}", ec2.url());
         let output = discover(&spec, 1, &[&always, env].concat());
-        let line = one_line(&output, 4).to_owned();
+        let line = single_error_line(&output, 4).to_owned();
         line.split("Seen: ").nth(1).unwrap_or(&line).split(',').next().unwrap().to_owned()
     };
     let task = ("ECS_CONTAINER_METADATA_URI_V4", ecs.as_str());
@@ -263,14 +280,14 @@ fn the_region_is_found_in_this_order() {
 }
 
 #[test]
-fn a_profile_in_the_spec_comes_before_keys_in_the_environment() {
+fn spec_profile_overrides_environment_keys() {
     let ec2 = HttpDouble::start(|request, _| {
         let signed = request.header("authorization").unwrap_or_default();
-        let known = if signed.contains("Credential=AKIAPROFILE/") { ONE } else { EMPTY };
-        Reply::Answer(200, "", known.to_owned())
+        let known = if signed.contains("Credential=AKIAPROFILE/") { ONE_INSTANCE } else { NO_INSTANCES };
+        Reply::Response(200, "", known.to_owned())
     });
     let process = r#"echo '{"Version":1,"AccessKeyId":"AKIAPROFILE","SecretAccessKey":"x"}'"#;
-    let config = scratch("process", &format!("[profile there]\ncredential_process = {process}\n"));
+    let config = write_temp_file("process", &format!("[profile there]\ncredential_process = {process}\n"));
     let env = [
         ("AWS_CONFIG_FILE", config.as_str()),
         ("AWS_ACCESS_KEY_ID", "AKIAENV"),
@@ -281,35 +298,39 @@ fn a_profile_in_the_spec_comes_before_keys_in_the_environment() {
         discover(&format!("provider=aws tag.a=b region=a endpoint={} {keys}", ec2.url()), 1, &env)
     };
     let named = ask("profile=there");
-    assert_eq!((named.code, named.complaints.len()), (0, 0), "{named:?}");
+    assert_eq!((named.code, named.stderr_lines.len()), (0, 0), "{named:?}");
     assert_eq!(ask("").code, 2, "without it the environment is first");
     let missing = ask("profile=nope");
-    assert!(one_line(&missing, 4).contains("`nope`"), "{missing:?}");
+    assert!(single_error_line(&missing, 4).contains("`nope`"), "{missing:?}");
 }
 
 #[tokio::test]
-async fn instance_metadata_behind_a_black_hole() {
+async fn instance_metadata_timeout_suggests_hop_limit() {
     let hole = BlackHole::open().await;
     let env = [("AWS_EC2_METADATA_SERVICE_ENDPOINT", hole.url.as_str())];
     let output = discover("provider=aws tag.a=b region=us-east-1", 1, &env);
     let hint = "; in a container the hop limit of instance metadata has to be 2)";
-    assert!(one_line(&output, 4).ends_with(hint), "{output:?}");
+    assert!(single_error_line(&output, 4).ends_with(hint), "{output:?}");
     let output = discover("provider=aws tag.a=b", 1, &env);
-    let line = one_line(&output, 4);
+    let line = single_error_line(&output, 4);
     assert!(line.starts_with(NO_REGION) && line.ends_with(hint), "{line}");
 }
 
 /// Simulates the rotation of a secret file: after a rejected request, the next poll rereads the file.
 #[tokio::test]
-async fn a_refused_secret_is_read_anew() {
+async fn rereads_secret_file_after_rejection() {
     let ec2 = HttpDouble::start(|request, _| {
         if request.header("x-amz-security-token") == Some("new") {
-            return Reply::Answer(200, "", ONE.to_owned());
+            return Reply::Response(200, "", ONE_INSTANCE.to_owned());
         }
-        Reply::Answer(401, "", error_document("AuthFailure"))
+        Reply::Response(401, "", error_document("AuthFailure"))
     });
-    let path = scratch("token", "old\n");
-    let spec = format!("provider=aws tag.a=b endpoint={} {KEYS} session_token='file:{}'", ec2.url(), path);
+    let path = write_temp_file("token", "old\n");
+    let spec = format!(
+        "provider=aws tag.a=b endpoint={} {REGION_AND_CREDENTIALS} session_token='file:{}'",
+        ec2.url(),
+        path
+    );
     let provider = Spec::parse(&spec).unwrap().connect(7946).unwrap();
     assert_eq!(provider.discover().await.unwrap_err().kind, FailureKind::Rejected);
     std::fs::write(&path, "new\n").unwrap();
@@ -317,7 +338,7 @@ async fn a_refused_secret_is_read_anew() {
 }
 
 #[test]
-fn calls_are_rationed() {
+fn aws_polls_share_a_cluster_wide_rate_limit() {
     let cadence = Spec::parse("provider=aws tag.a=b").unwrap().connect(1).unwrap().cadence();
     let wanted =
         Cadence { floor: Duration::from_secs(15), settled: Duration::from_secs(300), rationed: true };

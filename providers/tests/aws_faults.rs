@@ -4,13 +4,13 @@
 use chronik_providers::{Discover, DiscoverError, FailureKind, Spec};
 
 use crate::{
-    aws::{KEYS, ONE},
+    aws::{ONE_INSTANCE, REGION_AND_CREDENTIALS},
     black_hole::BlackHole,
     http_double::{HttpDouble, Identity, Reply},
 };
 
 fn provider(url: &str) -> Box<dyn Discover> {
-    let spec = format!("provider=aws tag.a=b endpoint={url} {KEYS}");
+    let spec = format!("provider=aws tag.a=b endpoint={url} {REGION_AND_CREDENTIALS}");
     Spec::parse(&spec).unwrap().connect(7946).unwrap()
 }
 
@@ -21,13 +21,13 @@ async fn fail(provider: &dyn Discover) -> DiscoverError {
     error
 }
 
-/// Polls, and asserts that the poll returns the address in [`ONE`].
+/// Polls, and asserts that the poll returns the address in [`ONE_INSTANCE`].
 async fn succeed(provider: &dyn Discover) {
     assert_eq!(provider.discover().await.unwrap().addrs, ["10.0.0.1:7946".parse().unwrap()]);
 }
 
-fn one() -> Reply {
-    Reply::Answer(200, "", ONE.to_owned())
+fn one_instance_reply() -> Reply {
+    Reply::Response(200, "", ONE_INSTANCE.to_owned())
 }
 
 /// Returns an EC2 XML error response with the given error code.
@@ -39,17 +39,17 @@ pub(crate) fn error_document(code: &str) -> String {
 
 /// Sends responses that are not instance lists, each followed by a valid list.
 #[tokio::test]
-async fn answers_that_are_no_list() {
+async fn classifies_error_responses_and_recovers() {
     use FailureKind::{Rejected, Throttled, Unavailable};
     let html = || "<html><body>Sign in</body></html>".to_owned();
-    let refusal = |status, code| Reply::Answer(status, "", error_document(code));
+    let refusal = |status, code| Reply::Response(status, "", error_document(code));
     let not_ec2 = "the answer is not from EC2: is the endpoint wrong, or a proxy in between? (HTTP";
     let wrong =
         "the credentials are wrong: check access key, secret and session token, and this host's clock (";
     let refused = "the credentials are wrong: check access key, secret and session token (";
     let clock = "this host's clock is wrong: set it (NTP) (";
     let expired = "the credentials have expired, or this host's clock is wrong";
-    for (reply, tries, kind, sentence) in [
+    for (reply, tries, kind, message) in [
         (
             refusal(503, "RequestLimitExceeded"),
             3,
@@ -91,57 +91,59 @@ async fn answers_that_are_no_list() {
             Rejected,
             "EC2 refused the request (InvalidNextToken: Said so., HTTP 400)",
         ),
-        (Reply::Answer(200, "", html()), 1, Unavailable, not_ec2),
-        (Reply::Answer(502, "", html()), 3, Unavailable, not_ec2),
+        (Reply::Response(200, "", html()), 1, Unavailable, not_ec2),
+        (Reply::Response(502, "", html()), 3, Unavailable, not_ec2),
         (Reply::Close, 3, Unavailable, "the request to EC2 failed ("),
         (Reply::Truncated, 3, Unavailable, "the response from EC2 was interrupted ("),
     ] {
-        let ec2 = HttpDouble::start(move |_, asked| if asked < tries { reply.clone() } else { one() });
+        let ec2 = HttpDouble::start(
+            move |_, asked| if asked < tries { reply.clone() } else { one_instance_reply() },
+        );
         let provider = provider(&ec2.url());
         let error = fail(provider.as_ref()).await;
-        assert!(error.message.starts_with(sentence), "{sentence}: {error}");
+        assert!(error.message.starts_with(message), "{message}: {error}");
         assert_eq!((error.kind, ec2.requests()), (kind, tries), "{error}");
         succeed(provider.as_ref()).await;
     }
 }
 
 #[tokio::test]
-async fn endpoints_that_cannot_be_reached() {
+async fn reports_unreachable_endpoint_and_recovers() {
     let port = crate::daemon::free_port();
     let asked = provider(&format!("http://127.0.0.1:{port}"));
     let refused = fail(asked.as_ref()).await;
-    let _up = HttpDouble::start_at(port, |_, _| one());
+    let _up = HttpDouble::start_at(port, |_, _| one_instance_reply());
     succeed(asked.as_ref()).await;
-    let sentence = "EC2 cannot be reached: check region and endpoint (";
+    let message = "EC2 cannot be reached: check region and endpoint (";
     assert!(
-        refused.message.starts_with(sentence) && refused.message.contains("Connection refused"),
+        refused.message.starts_with(message) && refused.message.contains("Connection refused"),
         "{refused}"
     );
     // The label is too long, so the lookup fails before any name server is queried.
     let unknown = fail(provider(&format!("http://{}.test", "a".repeat(64))).as_ref()).await;
-    assert!(unknown.message.starts_with(sentence) && unknown.message.contains("lookup"), "{unknown}");
+    assert!(unknown.message.starts_with(message) && unknown.message.contains("lookup"), "{unknown}");
     let plain = HttpDouble::start(|_, _| Reply::Close);
     let tls = fail(provider(&plain.url().replace("http", "https")).as_ref()).await;
-    assert!(tls.message.starts_with(sentence), "{tls}");
+    assert!(tls.message.starts_with(message), "{tls}");
     assert!([refused, unknown, tls].iter().all(|error| error.kind == FailureKind::Unavailable));
 }
 
 #[tokio::test]
-async fn an_endpoint_behind_a_black_hole() {
+async fn reports_connect_timeout_and_recovers() {
     let hole = BlackHole::open().await;
     let asked = provider(&hole.url);
     let error = fail(asked.as_ref()).await;
-    let sentence = "EC2 cannot be reached: is there a route to it (NAT gateway, VPC endpoint)? (";
-    assert!(error.message.starts_with(sentence), "{error}");
+    let message = "EC2 cannot be reached: is there a route to it (NAT gateway, VPC endpoint)? (";
+    assert!(error.message.starts_with(message), "{error}");
     let port = hole.url.rsplit(':').next().unwrap().parse().unwrap();
     drop(hole);
-    let _up = HttpDouble::start_at(port, |_, _| one());
+    let _up = HttpDouble::start_at(port, |_, _| one_instance_reply());
     succeed(asked.as_ref()).await;
 }
 
 #[tokio::test]
-async fn an_endpoint_that_says_nothing() {
-    let ec2 = HttpDouble::start(|_, asked| if asked < 3 { Reply::Silence } else { one() });
+async fn reports_response_timeout_and_recovers() {
+    let ec2 = HttpDouble::start(|_, asked| if asked < 3 { Reply::Hang } else { one_instance_reply() });
     let asked = provider(&ec2.url());
     let error = fail(asked.as_ref()).await;
     assert!(error.message.starts_with("no answer from EC2 in time ("), "{error}");
@@ -152,11 +154,11 @@ async fn an_endpoint_that_says_nothing() {
 /// Checks that a partial list fails the poll, because the caller would otherwise forget the members on the missing
 /// pages.
 #[tokio::test]
-async fn a_page_that_fails_half_way_is_no_list() {
+async fn failed_page_fails_the_whole_poll() {
     let ec2 = HttpDouble::start(|_, asked| match asked {
         0 => page("t"),
-        1 => Reply::Answer(400, "", error_document("InvalidNextToken")),
-        _ => one(),
+        1 => Reply::Response(400, "", error_document("InvalidNextToken")),
+        _ => one_instance_reply(),
     });
     let asked = provider(&ec2.url());
     let error = fail(asked.as_ref()).await;
@@ -166,13 +168,13 @@ async fn a_page_that_fails_half_way_is_no_list() {
 
 /// Also covers a missing CA bundle, which causes the same error.
 #[tokio::test]
-async fn an_endpoint_whose_certificate_nobody_vouches_for() {
-    let ec2 = HttpDouble::start_tls(&Identity::new("nobody"), |_, _| one());
+async fn reports_untrusted_endpoint_certificate() {
+    let ec2 = HttpDouble::start_tls(&Identity::new("nobody"), |_, _| one_instance_reply());
     let error = fail(provider(&ec2.url()).as_ref()).await;
     // The rest of the message names the system's CA bundle, whose path varies.
-    let sentence = "the certificate of EC2 is not trusted: is there a CA bundle at ";
+    let message = "the certificate of EC2 is not trusted: is there a CA bundle at ";
     assert!(
-        error.message.starts_with(sentence) && error.message.contains("invalid peer certificate: "),
+        error.message.starts_with(message) && error.message.contains("invalid peer certificate: "),
         "{error}"
     );
     assert_eq!(error.kind, FailureKind::Unavailable);
@@ -180,19 +182,22 @@ async fn an_endpoint_whose_certificate_nobody_vouches_for() {
 
 fn page(token: &str) -> Reply {
     let end = format!("<nextToken>{token}</nextToken></DescribeInstancesResponse>");
-    Reply::Answer(200, "", ONE.replace("</DescribeInstancesResponse>", &end))
+    Reply::Response(200, "", ONE_INSTANCE.replace("</DescribeInstancesResponse>", &end))
 }
 
 #[tokio::test]
 async fn pages_without_end() {
-    let endless = HttpDouble::start(|_, asked| if asked < 200 { page(&format!("t{asked}")) } else { one() });
+    let endless =
+        HttpDouble::start(
+            |_, asked| if asked < 200 { page(&format!("t{asked}")) } else { one_instance_reply() },
+        );
     let asked = provider(&endless.url());
     let error = fail(asked.as_ref()).await;
     assert_eq!(error.message, "EC2 returned too many pages: stopped after 200; is the endpoint EC2?");
     assert_eq!(endless.requests(), 200);
     succeed(asked.as_ref()).await;
     let same = HttpDouble::start(move |_, _| page("t"));
-    let spec = format!("provider=aws tag.a=b endpoint={} {KEYS}", same.url());
+    let spec = format!("provider=aws tag.a=b endpoint={} {REGION_AND_CREDENTIALS}", same.url());
     let seeds = Spec::parse(&spec).unwrap().connect(7946).unwrap().discover().await.unwrap();
     assert_eq!(seeds.addrs, ["10.0.0.1:7946".parse().unwrap()]);
     assert_eq!(seeds.warnings, ["EC2 gave the same page token twice: the list may be incomplete"]);

@@ -13,11 +13,11 @@ pub(crate) struct Output {
     /// Lines of standard output: addresses.
     pub(crate) addrs: Vec<String>,
     /// Lines of standard error: warnings and errors.
-    pub(crate) complaints: Vec<String>,
+    pub(crate) stderr_lines: Vec<String>,
     /// Exit code: 0 for addresses, 2 for none, 4 for a failed poll, 64 for wrong usage.
     pub(crate) code: i32,
     /// Time from start to end.
-    pub(crate) took: Duration,
+    pub(crate) elapsed: Duration,
 }
 
 /// Runs `discover` for `times` polls, with only the given environment variables set.
@@ -35,9 +35,9 @@ pub(crate) fn discover(spec: &str, times: u32, env: &[(&str, &str)]) -> Output {
     let lines = |bytes: &[u8]| String::from_utf8_lossy(bytes).lines().map(str::to_owned).collect();
     Output {
         addrs: lines(&output.stdout),
-        complaints: lines(&output.stderr),
+        stderr_lines: lines(&output.stderr),
         code: output.status.code().unwrap_or(-1),
-        took: start.elapsed(),
+        elapsed: start.elapsed(),
     }
 }
 

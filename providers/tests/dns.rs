@@ -12,7 +12,7 @@ use crate::{
     knot::{Dnsmasq, Knot},
 };
 
-async fn ask(spec: &str) -> Result<Seeds, DiscoverError> {
+async fn discover_once(spec: &str) -> Result<Seeds, DiscoverError> {
     Spec::parse(spec).unwrap().connect(7946).unwrap().discover().await
 }
 
@@ -31,7 +31,7 @@ fn failure(message: &str) -> Result<Seeds, DiscoverError> {
 
 /// Returns the expected seeds of `_gossip._udp.svc.test`, lowest priority first. The TTL comes from one of the AAAA
 /// records.
-fn gossip() -> Seeds {
+fn gossip_seeds() -> Seeds {
     seeds(&["10.0.0.1:7001", "10.0.0.2:7002", "[fd00::1]:7001", "[fd00::3]:7003"], 20, &[])
 }
 
@@ -40,11 +40,11 @@ async fn services() {
     let knot = Knot::start();
     let ask = |name| {
         let spec = knot.spec(name);
-        async move { ask(&spec).await }
+        async move { discover_once(&spec).await }
     };
-    assert_eq!(ask("_gossip._udp.svc.test").await, Ok(gossip()));
-    assert_eq!(ask("_gossip._udp.svc.test.").await, Ok(gossip()), "a final dot");
-    assert_eq!(ask("_alias._udp.svc.test").await, Ok(gossip()), "an alias for the service");
+    assert_eq!(ask("_gossip._udp.svc.test").await, Ok(gossip_seeds()));
+    assert_eq!(ask("_gossip._udp.svc.test.").await, Ok(gossip_seeds()), "a final dot");
+    assert_eq!(ask("_alias._udp.svc.test").await, Ok(gossip_seeds()), "an alias for the service");
     let target = seeds(&["10.0.0.1:7001", "[fd00::1]:7001"], 20, &[]);
     assert_eq!(ask("_target._udp.svc.test").await, Ok(target), "an alias for the target");
     assert_eq!(ask("_none._udp.svc.test").await, Ok(seeds(&[], 300, &[])), "not offered");
@@ -84,11 +84,11 @@ async fn services() {
 }
 
 #[tokio::test]
-async fn hosts() {
+async fn resolves_a_and_aaaa_records() {
     let knot = Knot::start();
     let ask = |name, port| {
         let spec = format!("{} {port}", knot.spec(name));
-        async move { ask(&spec).await }
+        async move { discover_once(&spec).await }
     };
     assert_eq!(ask("n1.svc.test", "").await, Ok(seeds(&["10.0.0.1:7946", "[fd00::1]:7946"], 20, &[])));
     assert_eq!(ask("n2.svc.test", "port=1").await, Ok(seeds(&["10.0.0.2:1"], 300, &[])));
@@ -104,7 +104,7 @@ async fn hosts() {
 }
 
 #[tokio::test]
-async fn a_change_shows_at_the_next_poll() {
+async fn zone_change_appears_on_next_poll() {
     let knot = Knot::start();
     let spec = knot.spec("_live._udp.svc.test");
     let provider = Spec::parse(&spec).unwrap().connect(7946).unwrap();
@@ -118,7 +118,7 @@ async fn a_change_shows_at_the_next_poll() {
 }
 
 #[tokio::test]
-async fn a_server_that_was_gone_is_asked_again() {
+async fn recovers_after_name_server_restart() {
     let mut knot = Knot::start();
     let spec = knot.spec("_zero._udp.svc.test");
     let provider = Spec::parse(&spec).unwrap().connect(7946).unwrap();
@@ -129,28 +129,28 @@ async fn a_server_that_was_gone_is_asked_again() {
 }
 
 #[tokio::test]
-async fn a_cache_in_between() {
+async fn resolves_through_caching_forwarder() {
     let knot = Knot::start();
     let dnsmasq = Dnsmasq::start(&knot);
     for _ in 0..2 {
-        let seeds = ask(&dnsmasq.spec("_gossip._udp.svc.test")).await.unwrap();
-        assert_eq!((seeds.addrs, seeds.warnings), (gossip().addrs, vec![]));
+        let seeds = discover_once(&dnsmasq.spec("_gossip._udp.svc.test")).await.unwrap();
+        assert_eq!((seeds.addrs, seeds.warnings), (gossip_seeds().addrs, vec![]));
         assert!(seeds.valid_for <= Some(Duration::from_secs(20)), "ages in the cache");
     }
-    assert_eq!(ask(&dnsmasq.spec("_many._udp.svc.test")).await.unwrap().addrs.len(), 120);
+    assert_eq!(discover_once(&dnsmasq.spec("_many._udp.svc.test")).await.unwrap().addrs.len(), 120);
 }
 
 #[tokio::test]
-async fn name_servers_that_misbehave() {
+async fn handles_misbehaving_name_servers() {
     let server = FaultNameServer::start();
     let ask = |name: &str| {
         let spec = format!("provider=dns resolver=localhost:{} name={name}.bad.test", server.port);
-        async move { ask(&spec).await }
+        async move { discover_once(&spec).await }
     };
-    let said = |name: &str, said: &str| {
-        format!("no name server answers for {name}.bad.test.: 127.0.0.1:{} {said}", server.port)
+    let message = |name: &str, message: &str| {
+        format!("no name server answers for {name}.bad.test.: 127.0.0.1:{} {message}", server.port)
     };
-    let silent = |name: &str| failure(&said(name, "did not respond"));
+    let silent = |name: &str| failure(&message(name, "did not respond"));
     let one = Ok(seeds(&["10.9.0.1:7946"], 7, &[]));
     let (drop, id, garbage, second, refused, cut, aonly, mixed, mute) = tokio::join!(
         ask("drop"),
@@ -167,46 +167,49 @@ async fn name_servers_that_misbehave() {
     assert_eq!(id, silent("id"));
     assert_eq!(garbage, silent("garbage"));
     assert_eq!(second, one, "the first packet is lost");
-    assert_eq!(refused, failure(&said("refused", "returned REFUSED")));
+    assert_eq!(refused, failure(&message("refused", "returned REFUSED")));
     assert_eq!(cut, one, "truncated, so asked again by TCP");
-    let half = seeds(&["10.9.0.1:7946"], 7, &[&said("aonly", "did not respond")]);
+    let half = seeds(&["10.9.0.1:7946"], 7, &[&message("aonly", "did not respond")]);
     assert_eq!(aonly, Ok(half.clone()), "A is answered, AAAA is not");
     let mut warnings = half.warnings.clone();
-    warnings.push(said("drop", "did not respond"));
+    warnings.push(message("drop", "did not respond"));
     assert_eq!(mixed, Ok(Seeds { warnings, ..half }), "some targets are answered");
     let lost =
-        format!("no target of _mute._udp.bad.test. has an address: {}", said("drop", "did not respond"));
+        format!("no target of _mute._udp.bad.test. has an address: {}", message("drop", "did not respond"));
     assert_eq!(mute, failure(&lost));
 }
 
 /// Tests every way in which a name server can fail a poll: the error is one line, and the same provider succeeds once
 /// the server recovers.
 #[tokio::test]
-async fn a_name_server_that_is_mended_is_believed_again() {
+async fn recovers_after_each_name_server_fault() {
     let server = FaultNameServer::start();
-    let said = |name: &str, said: &str| {
-        format!("no name server answers for {name}.bad.test.: 127.0.0.1:{} {said}", server.port)
+    let message = |name: &str, message: &str| {
+        format!("no name server answers for {name}.bad.test.: 127.0.0.1:{} {message}", server.port)
     };
     let faults = [
-        ("drop", said("drop", "did not respond")),
-        ("id", said("id", "did not respond")),
-        ("garbage", said("garbage", "did not respond")),
-        ("servfail", said("servfail", "returned SERVFAIL")),
-        ("refused", said("refused", "returned REFUSED")),
+        ("drop", message("drop", "did not respond")),
+        ("id", message("id", "did not respond")),
+        ("garbage", message("garbage", "did not respond")),
+        ("servfail", message("servfail", "returned SERVFAIL")),
+        ("refused", message("refused", "returned REFUSED")),
         ("nxdomain", "nxdomain.bad.test. does not exist (NXDOMAIN)".to_owned()),
         ("nodata", "nodata.bad.test. has neither an A nor an AAAA record".to_owned()),
         (
             "_mute._udp",
-            format!("no target of _mute._udp.bad.test. has an address: {}", said("drop", "did not respond")),
+            format!(
+                "no target of _mute._udp.bad.test. has an address: {}",
+                message("drop", "did not respond")
+            ),
         ),
     ];
-    let asked = faults.map(async |(name, sentence)| {
+    let asked = faults.map(async |(name, text)| {
         let provider = Spec::parse(&server.spec(name)).unwrap().connect(7946).unwrap();
-        assert_eq!(provider.discover().await, failure(&sentence));
+        assert_eq!(provider.discover().await, failure(&text));
         provider
     });
     let providers = futures_util::future::join_all(asked).await;
-    server.mend();
+    server.disable_faults();
     let good = Ok(seeds(&["10.9.0.1:7946"], 7, &[]));
     for provider in providers {
         assert_eq!(provider.discover().await, good);
@@ -214,28 +217,28 @@ async fn a_name_server_that_is_mended_is_believed_again() {
 }
 
 #[tokio::test]
-async fn nobody_listens_at_the_name_server() {
+async fn reports_closed_name_server_port() {
     let port = crate::daemon::free_port();
-    let sentence = format!(
+    let message = format!(
         "no name server answers for a.bad.test.: 127.0.0.1:{port} is not a name server: the port is closed"
     );
     assert_eq!(
-        ask(&format!("provider=dns resolver=127.0.0.1:{port} name=a.bad.test")).await,
-        failure(&sentence)
+        discover_once(&format!("provider=dns resolver=127.0.0.1:{port} name=a.bad.test")).await,
+        failure(&message)
     );
 }
 
 /// Tests responses that contain records other than the requested ones.
 #[tokio::test]
-async fn what_cannot_be_a_seed_is_left_out() {
+async fn drops_unrelated_records_and_invalid_seeds() {
     let server = FaultNameServer::start();
-    let foreign = ask(&server.spec("foreign")).await;
+    let foreign = discover_once(&server.spec("foreign")).await;
     assert_eq!(foreign, Ok(seeds(&["10.9.0.1:7946"], 7, &[])), "an A record of another name");
-    let blocked = ask(&server.spec("blocked")).await;
-    let sentence = "none of the 1 addresses listed can be a seed: 0.0.0.0 is not a host address (DNS filters return it \
+    let blocked = discover_once(&server.spec("blocked")).await;
+    let message = "none of the 1 addresses listed can be a seed: 0.0.0.0 is not a host address (DNS filters return it \
         for blocked names): ignored";
-    assert_eq!(blocked, failure(sentence));
-    let zero = ask(&server.spec("_zeroport._udp")).await;
+    assert_eq!(blocked, failure(message));
+    let zero = discover_once(&server.spec("_zeroport._udp")).await;
     let warning = "10.9.0.1:0 has the invalid port 0: ignored";
     assert_eq!(zero, Ok(seeds(&["10.9.0.1:7946"], 7, &[warning])));
 }
@@ -243,19 +246,23 @@ async fn what_cannot_be_a_seed_is_left_out() {
 /// Checks that a TTL is reported unchanged, except that one with the highest bit set counts as zero (RFC 2181, section
 /// 8).
 #[tokio::test]
-async fn a_time_to_live_is_as_the_server_gave_it() {
+async fn ttl_is_unchanged_unless_high_bit_is_set() {
     let server = FaultNameServer::start();
     for (name, ttl) in
         [("ttl-0", 0), ("ttl-604800", 604_800), ("ttl-2147483647", 2_147_483_647), ("ttl-2147483653", 0)]
     {
-        assert_eq!(ask(&server.spec(name)).await, Ok(seeds(&["10.9.0.1:7946"], ttl, &[])), "{name}");
+        assert_eq!(
+            discover_once(&server.spec(name)).await,
+            Ok(seeds(&["10.9.0.1:7946"], ttl, &[])),
+            "{name}"
+        );
     }
 }
 
 #[tokio::test]
-async fn half_an_answer_is_taken_and_the_other_half_is_a_warning() {
+async fn failed_aaaa_query_keeps_a_records_and_warns() {
     let server = FaultNameServer::start();
-    let answer = ask(&server.spec("halffail")).await;
+    let answer = discover_once(&server.spec("halffail")).await;
     let warning =
         format!("no name server answers for halffail.bad.test.: 127.0.0.1:{} returned SERVFAIL", server.port);
     assert_eq!(answer, Ok(seeds(&["10.9.0.1:7946"], 7, &[&warning])));

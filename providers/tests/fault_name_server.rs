@@ -20,7 +20,7 @@ const AAAA: u16 = 28;
 const SRV: u16 = 33;
 
 /// Length of the header in front of the question (RFC 1035, 4.1.1).
-const HEADER: usize = 12;
+const HEADER_LEN: usize = 12;
 
 /// Header flags of an authoritative response with recursion available. The low four bits are the response code.
 const NO_ERROR: u16 = 0x8580;
@@ -29,7 +29,7 @@ const NO_ERROR: u16 = 0x8580;
 const TRUNCATED: u16 = 0x0200;
 
 /// The server's reaction to a query.
-enum Answer {
+enum FaultServerReply {
     Nothing,
     Bytes(Vec<u8>),
 }
@@ -52,7 +52,7 @@ struct Question {
 pub(crate) struct FaultNameServer {
     /// The port, the same for UDP and TCP.
     pub(crate) port: u16,
-    mended: Arc<AtomicBool>,
+    faults_disabled: Arc<AtomicBool>,
 }
 
 impl FaultNameServer {
@@ -65,7 +65,7 @@ impl FaultNameServer {
         let is_mended = Arc::clone(&mended);
         thread::spawn(move || serve_udp(&udp, &is_mended));
         thread::spawn(move || serve_tcp(&tcp));
-        Self { port, mended }
+        Self { port, faults_disabled: mended }
     }
 
     /// Returns a spec that queries this server for `LABELS.bad.test`.
@@ -74,8 +74,8 @@ impl FaultNameServer {
     }
 
     /// Turns off the faults over UDP, so that every name resolves to an address.
-    pub(crate) fn mend(&self) {
-        self.mended.store(true, Ordering::SeqCst);
+    pub(crate) fn disable_faults(&self) {
+        self.faults_disabled.store(true, Ordering::SeqCst);
     }
 }
 
@@ -84,9 +84,12 @@ fn serve_udp(udp: &UdpSocket, mended: &AtomicBool) {
     let mut buffer = [0; 1500];
     while let Ok((length, from)) = udp.recv_from(&mut buffer) {
         let query = &buffer[..length];
-        let answer =
-            if mended.load(Ordering::SeqCst) { good(query) } else { bad(query, &mut seen, Transport::Udp) };
-        if let Answer::Bytes(bytes) = answer {
+        let reply = if mended.load(Ordering::SeqCst) {
+            correct_reply(query)
+        } else {
+            faulty_reply(query, &mut seen, Transport::Udp)
+        };
+        if let FaultServerReply::Bytes(bytes) = reply {
             let _ = udp.send_to(&bytes, from);
         }
     }
@@ -100,7 +103,7 @@ fn serve_tcp(tcp: &TcpListener) {
         }
         let mut query = vec![0; u16::from_be_bytes(length).into()];
         if stream.read_exact(&mut query).is_ok()
-            && let Answer::Bytes(bytes) = bad(&query, &mut BTreeSet::new(), Transport::Tcp)
+            && let FaultServerReply::Bytes(bytes) = faulty_reply(&query, &mut BTreeSet::new(), Transport::Tcp)
         {
             let length = u16::try_from(bytes.len()).unwrap().to_be_bytes();
             let _ = stream.write_all(&[length.as_slice(), &bytes].concat());
@@ -109,15 +112,15 @@ fn serve_tcp(tcp: &TcpListener) {
 }
 
 /// Responds with the fault that the name's first label selects. `seen` holds the earlier questions.
-fn bad(query: &[u8], seen: &mut BTreeSet<Question>, transport: Transport) -> Answer {
+fn faulty_reply(query: &[u8], seen: &mut BTreeSet<Question>, transport: Transport) -> FaultServerReply {
     let Question { name, kind } = question(query);
     let fault = name.split('.').next().unwrap_or_default().trim_start_matches('_').to_owned();
     let is_first = seen.insert(Question { name, kind });
     match (fault.as_str(), kind) {
-        ("drop", _) | ("aonly", AAAA) | ("half", AAAA) => Answer::Nothing,
+        ("drop", _) | ("aonly", AAAA) | ("half", AAAA) => FaultServerReply::Nothing,
         ("id", _) => reply(query, id(query) ^ 1, NO_ERROR, &[v4()]),
-        ("garbage", _) => Answer::Bytes(vec![0xff; 40]),
-        ("second", _) if is_first => Answer::Nothing,
+        ("garbage", _) => FaultServerReply::Bytes(vec![0xff; 40]),
+        ("second", _) if is_first => FaultServerReply::Nothing,
         ("servfail", _) | ("halffail", AAAA) => reply(query, id(query), NO_ERROR | 2, &[]),
         ("nxdomain", _) => reply(query, id(query), NO_ERROR | 3, &[]),
         ("nodata", _) => reply(query, id(query), NO_ERROR, &[]),
@@ -128,7 +131,7 @@ fn bad(query: &[u8], seen: &mut BTreeSet<Question>, transport: Transport) -> Ans
         }
         ("mute", SRV) => reply(query, id(query), NO_ERROR, &[target("drop")]),
         ("zeroport", SRV) => reply(query, id(query), NO_ERROR, &[target_at("good", 0), target("good")]),
-        ("foreign", A) => reply(query, id(query), NO_ERROR, &[stray(), v4()]),
+        ("foreign", A) => reply(query, id(query), NO_ERROR, &[unrelated_record(), v4()]),
         ("blocked", A) => reply(query, id(query), NO_ERROR, &[record(A, &[0, 0, 0, 0])]),
         (ttl, A) if ttl.starts_with("ttl-") => {
             let ttl: u32 = ttl.trim_start_matches("ttl-").parse().unwrap();
@@ -142,7 +145,7 @@ fn bad(query: &[u8], seen: &mut BTreeSet<Question>, transport: Transport) -> Ans
 }
 
 /// Responds correctly: with one address to an address query, and with one target to an SRV query.
-fn good(query: &[u8]) -> Answer {
+fn correct_reply(query: &[u8]) -> FaultServerReply {
     let records = match question(query).kind {
         A => vec![v4()],
         SRV => vec![target("good")],
@@ -157,7 +160,7 @@ fn id(query: &[u8]) -> u16 {
 
 fn question(query: &[u8]) -> Question {
     let mut labels = Vec::new();
-    let mut at = HEADER;
+    let mut at = HEADER_LEN;
     while query[at] != 0 {
         let end = at + 1 + usize::from(query[at]);
         labels.push(String::from_utf8_lossy(&query[at + 1..end]).into_owned());
@@ -166,11 +169,11 @@ fn question(query: &[u8]) -> Question {
     Question { name: labels.join("."), kind: u16::from_be_bytes([query[at + 1], query[at + 2]]) }
 }
 
-fn reply(query: &[u8], id: u16, flags: u16, records: &[Vec<u8>]) -> Answer {
-    let end = query.iter().skip(HEADER).position(|byte| *byte == 0).unwrap() + HEADER + 5;
+fn reply(query: &[u8], id: u16, flags: u16, records: &[Vec<u8>]) -> FaultServerReply {
+    let end = query.iter().skip(HEADER_LEN).position(|byte| *byte == 0).unwrap() + HEADER_LEN + 5;
     let count = u16::try_from(records.len()).unwrap();
     let header = [id, flags, 1, count, 0, 0].map(u16::to_be_bytes).concat();
-    Answer::Bytes([&header[..], &query[HEADER..end], &records.concat()].concat())
+    FaultServerReply::Bytes([&header[..], &query[HEADER_LEN..end], &records.concat()].concat())
 }
 
 fn v4() -> Vec<u8> {
@@ -178,7 +181,7 @@ fn v4() -> Vec<u8> {
 }
 
 /// Returns an address record for a name that was not queried (the root).
-fn stray() -> Vec<u8> {
+fn unrelated_record() -> Vec<u8> {
     [&[0], &v4()[2..]].concat()
 }
 

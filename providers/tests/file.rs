@@ -30,7 +30,7 @@ async fn fail(provider: &dyn Discover) -> DiscoverError {
 }
 
 #[tokio::test]
-async fn a_file_that_is_replaced_is_read_anew() {
+async fn rereads_replaced_file() {
     let folder = folder("replaced");
     let (path, next) = (folder.join("seeds"), folder.join("next"));
     let provider = provider(&path, "");
@@ -52,7 +52,7 @@ async fn a_file_that_is_replaced_is_read_anew() {
 
 /// Simulates a ConfigMap update: the kubelet swaps a directory symlink, which replaces the file atomically.
 #[tokio::test]
-async fn a_config_map_is_followed() {
+async fn follows_config_map_symlink_swap() {
     let folder = folder("config-map");
     for (version, addr) in [("1", "10.0.0.1"), ("2", "10.0.0.2")] {
         fs::create_dir_all(folder.join(version)).unwrap();
@@ -73,7 +73,7 @@ async fn a_config_map_is_followed() {
 }
 
 #[tokio::test]
-async fn what_is_no_list_is_told() {
+async fn reports_unreadable_or_invalid_file() {
     let folder = folder("told");
     let path = folder.join("seeds");
     let says = async |path: &Path, fault: &str| {
@@ -94,7 +94,7 @@ async fn what_is_no_list_is_told() {
 }
 
 #[test]
-fn the_command_line_shows_it() {
+fn discover_example_prints_addresses_from_file() {
     let path = folder("shown").join("seeds");
     fs::write(&path, "10.0.0.1\n").unwrap();
     let output = discover(&format!("provider=file path={}", path.display()), 1, &[]);

@@ -44,13 +44,13 @@ impl Request {
 #[derive(Clone)]
 pub(crate) enum Reply {
     /// A response: status, header lines (each with its line ending) and body.
-    Answer(u16, &'static str, String),
+    Response(u16, &'static str, String),
     /// Closes the connection without responding.
     Close,
     /// Closes the connection in the middle of the body.
     Truncated,
     /// Keeps the connection open and never responds.
-    Silence,
+    Hang,
 }
 
 /// A certificate of `localhost` and its key, made for one test.
@@ -103,28 +103,28 @@ pub(crate) struct HttpDouble {
 }
 
 impl HttpDouble {
-    /// Starts a server at a free port. `answer` is given a request and the number of requests before it.
-    pub(crate) fn start(answer: impl Fn(&Request, usize) -> Reply + Send + Sync + 'static) -> Self {
-        Self::start_at(0, answer)
+    /// Starts a server at a free port. `reply` is given a request and the number of requests before it.
+    pub(crate) fn start(reply: impl Fn(&Request, usize) -> Reply + Send + Sync + 'static) -> Self {
+        Self::start_at(0, reply)
     }
 
     /// Starts a server at this port.
     pub(crate) fn start_at(
         port: u16,
-        answer: impl Fn(&Request, usize) -> Reply + Send + Sync + 'static,
+        reply: impl Fn(&Request, usize) -> Reply + Send + Sync + 'static,
     ) -> Self {
-        Self::serve("http", port, move |stream, requests| serve(stream, &answer, requests))
+        Self::serve("http", port, move |stream, requests| serve(stream, &reply, requests))
     }
 
     /// Starts a server that speaks TLS, at `https://localhost:PORT`.
     pub(crate) fn start_tls(
         identity: &Identity,
-        answer: impl Fn(&Request, usize) -> Reply + Send + Sync + 'static,
+        reply: impl Fn(&Request, usize) -> Reply + Send + Sync + 'static,
     ) -> Self {
         let config = Arc::clone(&identity.config);
         Self::serve("https", 0, move |stream, requests| {
             let connection = rustls::ServerConnection::new(Arc::clone(&config)).unwrap();
-            serve(rustls::StreamOwned::new(connection, stream), &answer, requests);
+            serve(rustls::StreamOwned::new(connection, stream), &reply, requests);
         })
     }
 
@@ -172,14 +172,14 @@ impl HttpDouble {
 
 fn serve(
     stream: impl Read + Write,
-    answer: &(impl Fn(&Request, usize) -> Reply + ?Sized),
+    reply: &(impl Fn(&Request, usize) -> Reply + ?Sized),
     requests: &AtomicUsize,
 ) {
     let mut stream = BufReader::new(stream);
     while let Some(request) = read(&mut stream) {
         let writer = stream.get_mut();
-        let sent = match answer(&request, requests.fetch_add(1, Ordering::SeqCst)) {
-            Reply::Answer(status, headers, body) => {
+        let sent = match reply(&request, requests.fetch_add(1, Ordering::SeqCst)) {
+            Reply::Response(status, headers, body) => {
                 let length = body.len();
                 let head = format!("HTTP/1.1 {status} x\r\nContent-Length: {length}\r\n{headers}\r\n");
                 writer.write_all((head + &body).as_bytes())
@@ -189,7 +189,7 @@ fn serve(
                 let _ = writer.write_all(b"HTTP/1.1 200 x\r\nContent-Length: 5000\r\n\r\n<DescribeInst");
                 return;
             }
-            Reply::Silence => Ok(()),
+            Reply::Hang => Ok(()),
         };
         if sent.is_err() || request.header("connection") == Some("close") {
             return;

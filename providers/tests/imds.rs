@@ -29,7 +29,9 @@ pub(crate) fn start_late() -> HttpDouble {
     HttpDouble::start(move |request, _| {
         let late = known.iter().find(|(path, _)| *path == request.path);
         match late {
-            Some((_, known)) if !known.swap(true, Ordering::SeqCst) => Reply::Answer(404, "", String::new()),
+            Some((_, known)) if !known.swap(true, Ordering::SeqCst) => {
+                Reply::Response(404, "", String::new())
+            }
             _ => answer(request, Role::Attached),
         }
     })
@@ -37,20 +39,20 @@ pub(crate) fn start_late() -> HttpDouble {
 
 fn answer(request: &Request, role: Role) -> Reply {
     let has_role = role == Role::Attached;
-    let text = |body: &str| Reply::Answer(200, "", body.to_owned());
+    let text = |body: &str| Reply::Response(200, "", body.to_owned());
     let token = request.header("x-aws-ec2-metadata-token");
     match (request.method.as_str(), request.path.as_str()) {
         ("PUT", "/latest/api/token") if request.header(TTL).is_some() => {
-            Reply::Answer(200, "x-aws-ec2-metadata-token-ttl-seconds: 21600\r\n", "token-1".to_owned())
+            Reply::Response(200, "x-aws-ec2-metadata-token-ttl-seconds: 21600\r\n", "token-1".to_owned())
         }
-        ("PUT", _) => Reply::Answer(400, "", String::new()),
-        _ if token != Some("token-1") => Reply::Answer(401, "", String::new()),
+        ("PUT", _) => Reply::Response(400, "", String::new()),
+        _ if token != Some("token-1") => Reply::Response(401, "", String::new()),
         (_, "/latest/meta-data/placement/region") => text("us-east-1"),
         (_, "/latest/meta-data/iam/security-credentials/") if has_role => text("chronik"),
         (_, "/latest/meta-data/iam/security-credentials/chronik") if has_role => text(
             r#"{"Code":"Success","Type":"AWS-HMAC","LastUpdated":"2026-01-01T00:00:00Z","AccessKeyId":"ASIAROLE",
                "SecretAccessKey":"secret","Token":"session","Expiration":"2099-01-01T00:00:00Z"}"#,
         ),
-        _ => Reply::Answer(404, "", String::new()),
+        _ => Reply::Response(404, "", String::new()),
     }
 }

@@ -12,81 +12,87 @@ fn assert_prints(text: &str, canonical: &str) {
 }
 
 /// Asserts that a spec is rejected with the given error message.
-fn assert_refused(text: &str, sentence: &str) {
-    assert_eq!(Spec::parse(text).unwrap_err().to_string(), sentence, "{text}");
+fn assert_rejected(text: &str, message: &str) {
+    assert_eq!(Spec::parse(text).unwrap_err().to_string(), message, "{text}");
 }
 
 #[test]
-fn address_lists() {
+fn parses_plain_address_lists() {
     assert_prints("a:7946,b", "provider=static addrs=a:7946,b");
     assert_prints(" a:7946 b\n[::1]:1 ", "provider=static addrs=\"a:7946 b\\n[::1]:1\"");
     assert_prints("addrs = 'a b' provider = static", "provider=static addrs=\"a b\"");
     assert_eq!(Spec::parse("a").unwrap().provider(), "static");
-    assert_refused(
+    assert_rejected(
         "  ",
         "the spec is empty: give provider=NAME and its keys, or addresses such as 10.0.0.1:7946,10.0.0.2",
     );
-    assert_refused("a:0", "provider=static: addrs: `a:0` has a bad port: a port is a number from 1 to 65535");
-    assert_refused(
+    assert_rejected(
+        "a:0",
+        "provider=static: addrs: `a:0` has a bad port: a port is a number from 1 to 65535",
+    );
+    assert_rejected(
         "10.0.0.256",
         "provider=static: addrs: `10.0.0.256` is not a valid IPv4 address: write four numbers from 0 to 255 with dots between them",
     );
-    assert_refused(
+    assert_rejected(
         "provider=static",
         "provider=static needs `addrs`: add addrs=10.0.0.1:7946,node-2.example.com",
     );
-    assert_refused(
+    assert_rejected(
         "provider=static addrs=,",
         "provider=static: addrs: `,` lists no address: write addrs=HOST:PORT,HOST",
     );
-    assert_refused(
+    assert_rejected(
         "10.0.0.1,224.0.0.1",
         "provider=static: addrs: `224.0.0.1` is a multicast address: give the address of one host",
     );
     let many = vec!["a"; 257].join(",");
-    assert_refused(&many, "provider=static: addrs lists 257 addresses: 256 at most, and a few are enough");
+    assert_rejected(&many, "provider=static: addrs lists 257 addresses: 256 at most, and a few are enough");
 }
 
 #[test]
-fn grammar_and_names() {
-    assert_refused(
+fn rejects_bad_syntax_and_unknown_names() {
+    assert_rejected(
         "provider=static addrs=a foo",
         "column 25: a word without `=`: write KEY=VALUE, and quote a value that contains spaces: KEY=\"a b\"",
     );
-    assert_refused(
+    assert_rejected(
         "name=a",
         "the spec names no provider: add provider=NAME, where NAME is one of aws, dns, exec, file, static",
     );
-    assert_refused(
+    assert_rejected(
         "provider=awss a=b",
         "unknown provider `awss`; did you mean `aws`?: the providers are aws, dns, exec, file, static",
     );
-    assert_refused(
+    assert_rejected(
         "provider=zzz a=b",
         "unknown provider `zzz`: the providers are aws, dns, exec, file, static",
     );
-    assert_refused("provider=static adrs=a", "unknown key `adrs` for provider=static; did you mean `addrs`?");
-    assert_refused("provider=static zz=a", "unknown key `zz` for provider=static");
+    assert_rejected(
+        "provider=static adrs=a",
+        "unknown key `adrs` for provider=static; did you mean `addrs`?",
+    );
+    assert_rejected("provider=static zz=a", "unknown key `zz` for provider=static");
 }
 
 #[cfg(not(feature = "aws"))]
 #[test]
 fn aws_is_not_in_this_build() {
-    assert_refused("provider=aws tag_key=a", "provider=aws is not in this build: build with --features aws");
+    assert_rejected("provider=aws tag_key=a", "provider=aws is not in this build: build with --features aws");
 }
 
 #[cfg(not(feature = "dns"))]
 #[test]
 fn dns_is_not_in_this_build() {
-    assert_refused("provider=dns name=a", "provider=dns is not in this build: build with --features dns");
+    assert_rejected("provider=dns name=a", "provider=dns is not in this build: build with --features dns");
 }
 
 #[cfg(feature = "exec")]
 #[test]
-fn exec() {
+fn validates_exec_specs() {
     assert_prints("provider=exec command='a | b' port=1", "provider=exec command=\"a | b\" port=1");
-    assert_refused("provider=exec", "provider=exec needs `command`: add command=\"cat /etc/seeds\"");
-    assert_refused(
+    assert_rejected("provider=exec", "provider=exec needs `command`: add command=\"cat /etc/seeds\"");
+    assert_rejected(
         "provider=exec command=a port=x",
         "provider=exec: port: `x` has a bad port: a port is a number from 1 to 65535",
     );
@@ -94,10 +100,10 @@ fn exec() {
 
 #[cfg(feature = "file")]
 #[test]
-fn file() {
+fn validates_file_specs() {
     assert_prints("provider=file path=/a port=\"\"", "provider=file path=/a port=\"\"");
-    assert_refused("provider=file", "provider=file needs `path`: add path=/etc/chronik-agent/seeds");
-    assert_refused("provider=file pth=/a", "unknown key `pth` for provider=file; did you mean `path`?");
+    assert_rejected("provider=file", "provider=file needs `path`: add path=/etc/chronik-agent/seeds");
+    assert_rejected("provider=file pth=/a", "unknown key `pth` for provider=file; did you mean `path`?");
 }
 
 #[cfg(feature = "dns")]
@@ -111,35 +117,35 @@ fn dns() {
         "provider=dns port=1 resolver=[::1]:53 name=a.b.",
         "provider=dns name=a.b. port=1 resolver=[::1]:53",
     );
-    assert_refused(
+    assert_rejected(
         "provider=dns",
         "provider=dns needs `name`: add name=_gossip._udp.example.com, or name=HOST port=PORT",
     );
-    assert_refused(
+    assert_rejected(
         "provider=dns name=10.0.0.1",
         "provider=dns: name: `10.0.0.1` is an address, not a name: use provider=static addrs=10.0.0.1",
     );
-    assert_refused(
+    assert_rejected(
         "provider=dns name=a..b",
         "provider=dns: name: `a..b` is not a valid host name: use labels of 1 to 63 letters, digits, `-` and `_` with dots between \
          them, 253 characters at most (international names in their xn-- form)",
     );
-    assert_refused(
+    assert_rejected(
         "provider=dns name=a port=70000",
         "provider=dns: port: `70000` has a bad port: a port is a number from 1 to 65535",
     );
-    assert_refused(
+    assert_rejected(
         "provider=dns name=a resolver=1.2.3.4:x",
         "provider=dns: resolver: `1.2.3.4:x` has a bad port: a port is a number from 1 to 65535",
     );
     assert_prints("provider=dns name=a search=yes", "provider=dns name=a search=yes");
-    assert_refused("provider=dns name=a search=1", "provider=dns: search: `1` is neither yes nor no");
-    assert_refused(
+    assert_rejected("provider=dns name=a search=1", "provider=dns: search: `1` is neither yes nor no");
+    assert_rejected(
         "provider=dns name=a. search=yes",
         "provider=dns: name=a. ends with a dot, so no search list is tried: leave out the dot or search=yes",
     );
-    assert_refused("provider=dns nam=a", "unknown key `nam` for provider=dns; did you mean `name`?");
-    assert_refused(
+    assert_rejected("provider=dns nam=a", "unknown key `nam` for provider=dns; did you mean `name`?");
+    assert_rejected(
         "provider=dns name=\"\"",
         "provider=dns needs `name`: add name=_gossip._udp.example.com, or name=HOST port=PORT",
     );
@@ -149,7 +155,7 @@ fn dns() {
 mod aws {
     use proptest::prelude::*;
 
-    use super::{Spec, assert_prints, assert_refused};
+    use super::{Spec, assert_prints, assert_rejected};
 
     proptest! {
         /// Checks that a secret is never printed, whether the spec is quoted or unquoted, complete or truncated.
@@ -171,12 +177,12 @@ mod aws {
     }
 
     /// Asserts that an AWS spec with `keys` and the mandatory tag filter is rejected with the given error message.
-    fn assert_refused_with(keys: &str, sentence: &str) {
-        assert_refused(&format!("provider=aws tag.a=b {keys}"), sentence);
+    fn assert_rejected_with(keys: &str, message: &str) {
+        assert_rejected(&format!("provider=aws tag.a=b {keys}"), message);
     }
 
     #[test]
-    fn taken_as_go_discover_takes_it() {
+    fn accepts_go_discover_specs() {
         assert_prints(
             "provider=aws tag_key=chronik tag_value=server",
             "provider=aws tag_key=chronik tag_value=server",
@@ -189,16 +195,16 @@ mod aws {
 
     /// Checks that an empty value counts as unset, as in go-discover, because templates emit every key.
     #[test]
-    fn empty_values_are_left_out_as_by_go_discover() {
+    fn empty_values_count_as_unset() {
         let empty = "provider=aws tag_key=a tag_value=b service=ec2 region=\"\" addr_type=\"\" access_key_id=\"\" \
             secret_access_key=\"\" session_token=\"\" endpoint=\"\" profile=\"\" port=\"\"";
         assert!(Spec::parse(empty).unwrap().connect(1).is_ok());
     }
 
     #[test]
-    fn tasks_have_keys_of_their_own() {
+    fn ecs_and_ec2_keys_are_not_interchangeable() {
         assert!(Spec::parse("provider=aws service=ecs ecs_family=chronik").unwrap().connect(1).is_ok());
-        assert_refused(
+        assert_rejected(
             "provider=aws service=ecs",
             "provider=aws: no task to look for: add ecs_family=NAME, or tag_key=KEY tag_value=VALUE",
         );
@@ -213,12 +219,12 @@ mod aws {
                 "ECS tasks always use their private_v4 address: leave addr_type out",
             ),
         ] {
-            assert_refused_with(keys, &format!("provider=aws: {problem}"));
+            assert_rejected_with(keys, &format!("provider=aws: {problem}"));
         }
     }
 
     #[test]
-    fn more_than_go_discover_takes() {
+    fn accepts_keys_that_go_discover_lacks() {
         assert_prints(
             "provider=aws \"tag.Owner Name\"='a=b' tag.env=prod states=running,pending port=1 page_size=5 \
              profile=p endpoint=http://127.0.0.1:1/x",
@@ -228,7 +234,7 @@ mod aws {
     }
 
     #[test]
-    fn secrets_are_not_shown() {
+    fn secrets_are_redacted() {
         let text =
             "provider=aws tag.a=b access_key_id=AKIAHUNTER secret_access_key='hunter2=' session_token=env:T";
         assert_prints(
@@ -237,18 +243,18 @@ mod aws {
         );
         let debug = format!("{:?}", Spec::parse(text).unwrap());
         assert!(!debug.to_lowercase().contains("hunter"), "{debug}");
-        assert_refused_with(
+        assert_rejected_with(
             "access_key_id=<redacted> secret_access_key=x",
             "access_key_id: this is the placeholder for a redacted secret: give the secret, env:NAME or file:PATH",
         );
-        assert_refused_with(
+        assert_rejected_with(
             "secret_access_key=hunter2=",
             "column 47: the value of `secret_access_key` has a `=` in it: quote it: secret_access_key=\"VALUE\"",
         );
     }
 
     #[test]
-    fn a_missing_secret_shows_at_the_start() {
+    fn unreadable_secret_fails_at_startup() {
         let spec = "provider=aws tag.a=b access_key_id=a secret_access_key=file:/no/such";
         let error = Spec::parse(spec).unwrap().connect(1).err().unwrap();
         assert_eq!(
@@ -258,46 +264,49 @@ mod aws {
     }
 
     #[test]
-    fn tags() {
-        assert_refused(
+    fn rejects_invalid_tag_filters() {
+        assert_rejected(
             "provider=aws region=a",
             "provider=aws: no tag to look for: add tag_key=KEY tag_value=VALUE, or tag.KEY=VALUE",
         );
-        assert_refused(
+        assert_rejected(
             "provider=aws tag_key=a",
             "provider=aws: tag_key=a needs a value: add tag_value=VALUE",
         );
-        assert_refused(
+        assert_rejected(
             "provider=aws tag_value=a",
             "provider=aws: tag_value needs the tag's name: add tag_key=KEY",
         );
-        assert_refused_with(
+        assert_rejected_with(
             "tag_key=a tag_value=c",
             "provider=aws: tag_key=a and tag.a name the same tag: keep one",
         );
-        assert_refused(
+        assert_rejected(
             "provider=aws tag_kye=a",
             "unknown key `tag_kye` for provider=aws; did you mean `tag_key`?",
         );
-        assert_refused("provider=aws tag.=a", "unknown key `tag.` for provider=aws; did you mean `tag.KEY`?");
-        assert_refused_with("tag.a=c", "column 22: `tag.a` is given twice: keep one of them");
+        assert_rejected(
+            "provider=aws tag.=a",
+            "unknown key `tag.` for provider=aws; did you mean `tag.KEY`?",
+        );
+        assert_rejected_with("tag.a=c", "column 22: `tag.a` is given twice: keep one of them");
     }
 
     #[test]
-    fn credentials() {
-        assert_refused_with(
+    fn rejects_invalid_credential_combinations() {
+        assert_rejected_with(
             "access_key_id=a",
             "provider=aws: access_key_id cannot be used alone: add secret_access_key",
         );
-        assert_refused_with(
+        assert_rejected_with(
             "secret_access_key=a",
             "provider=aws: secret_access_key cannot be used alone: add access_key_id",
         );
-        assert_refused_with(
+        assert_rejected_with(
             "session_token=a",
             "provider=aws: session_token needs access keys: add access_key_id and secret_access_key",
         );
-        assert_refused_with(
+        assert_rejected_with(
             "profile=p session_token=a",
             "provider=aws: profile and access keys are mutually exclusive: keep profile, or access_key_id and secret_access_key",
         );
@@ -305,22 +314,22 @@ mod aws {
 
     #[test]
     fn values() {
-        assert_refused_with(
+        assert_rejected_with(
             "addr_type=private",
             "provider=aws: addr_type: `private` is not an address type: the types are private_v4, public_v4, private_v6, \
              public_v6",
         );
-        assert_refused_with(
+        assert_rejected_with(
             "states=up",
             "provider=aws: states: `up` is not an instance state: the states are pending, running, shutting-down, \
              stopped, stopping, terminated",
         );
-        assert_refused_with(
+        assert_rejected_with(
             "region=US",
             "provider=aws: region: `US` is not a valid region: write one like us-east-1",
         );
         for size in ["4", "1001", "x"] {
-            assert_refused_with(
+            assert_rejected_with(
                 &format!("page_size={size}"),
                 &format!(
                     "provider=aws: page_size: `{size}` is not a valid EC2 page size: use a number from 5 to 1000"
@@ -328,7 +337,7 @@ mod aws {
             );
         }
         for url in ["localhost:1", "ftp://a", "http://", "http://a b", "http://u:p@h", "http://h?q"] {
-            assert_refused_with(
+            assert_rejected_with(
                 &format!("endpoint={url:?}"),
                 &format!(
                     "provider=aws: endpoint: `{url}` is not a valid endpoint: write https://HOST[:PORT][/PATH] or http://…"

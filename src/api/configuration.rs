@@ -32,7 +32,8 @@ pub struct Setting {
 
 /// The response to `POST /v1/config/reload` and `POST /v1/config/set`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Changed {
+#[schemars(rename = "Changed")]
+pub struct ConfigChangeResponse {
     /// One entry for each flag whose value changed.
     pub changes: Vec<Change>,
 }

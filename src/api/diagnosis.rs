@@ -66,12 +66,12 @@ pub(crate) fn summarize(observations: Observations<'_>, index: u64) -> ClusterSt
 }
 
 fn phase(observations: Observations<'_>, voters: &[VoterStatus]) -> Phase {
-    let Snapshot { quorum, founding, server, .. } = observations.snapshot;
+    let Snapshot { quorum, founding: bootstrap, server, .. } = observations.snapshot;
     // The servers can keep their quorum while most agents are down.
     let has_leader = observations.server_view().is_some_and(|seen| seen.leader.is_some());
     match quorum.status {
         QuorumStatus::Conflict => Phase::Conflict,
-        _ if founding.cluster.is_none() && is_discovery_only(observations.snapshot) => Phase::DiscoveryOnly,
+        _ if bootstrap.cluster.is_none() && is_discovery_only(observations.snapshot) => Phase::DiscoveryOnly,
         QuorumStatus::Forming => Phase::Forming,
         // Without a driver, the cluster may never be reported as established.
         _ if server.is_some() && !observations.is_established() => Phase::Forming,

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Members, Myself};
+use super::{LocalAgentInfo, Members};
 use crate::{membership::former_id, node::NodeId};
 
 /// The response to `GET /v1/self`.
@@ -11,7 +11,7 @@ use crate::{membership::former_id, node::NodeId};
 #[schemars(rename = "Myself")]
 pub(crate) struct SelfResponse {
     #[serde(flatten)]
-    pub(crate) myself: Myself,
+    pub(crate) myself: LocalAgentInfo,
     /// The id that this agent had before its state was migrated; absent if it never had another.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) former_id: Option<NodeId>,

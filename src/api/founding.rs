@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, net::SocketAddr};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::words::{MissingFounder, Words};
+use super::words::{MissingFounder, OperatorDirectives};
 use crate::{
     bootstrap::{Certificate, ClusterId},
     node::{Endpoints, NodeId, NodeName},
@@ -27,7 +27,7 @@ pub struct Bootstrap {
     pub config_index: u64,
     /// The local server's role in the cluster; absent if the decision is `wait` or `conflict`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub me: Option<Me>,
+    pub me: Option<LocalClusterRole>,
     /// The founders (initial members), sorted by ordinal. Absent if the decision is `wait` or `conflict`, so that no
     /// server uses them by mistake.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -57,7 +57,7 @@ pub struct Bootstrap {
     pub clusters: Option<Vec<ClusterId>>,
     /// The operator directives known to this agent.
     #[serde(flatten)]
-    pub words: Words,
+    pub words: OperatorDirectives,
     /// The reasons for a `wait` or `conflict` decision. With any other decision, problems that need attention.
     pub reasons: Vec<Reason>,
 }
@@ -119,7 +119,8 @@ pub struct Reason {
 
 /// The local server's role in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Me {
+#[schemars(rename = "Me")]
+pub struct LocalClusterRole {
     /// True if the server is one of the cluster's initial members.
     pub founder: bool,
     /// True if the server is a voter.
@@ -300,7 +301,8 @@ pub struct OverrideRequest {
 
 /// The response to `POST /v1/bootstrap/override`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct OverrideAnswer {
+#[schemars(rename = "OverrideAnswer")]
+pub struct OverrideResponse {
     /// The id of the new cluster.
     pub cluster_id: ClusterId,
     /// True if every founder has accepted the override, so that it is in effect.
@@ -334,7 +336,7 @@ pub struct ResetAnswer {
 pub(crate) struct ResetResponse {
     /// The extent of the reset. Some earlier agents omit it.
     #[serde(default)]
-    pub(crate) forgotten: Option<Forgotten>,
+    pub(crate) forgotten: Option<ResetScope>,
     /// The agent's new identity.
     #[serde(flatten)]
     pub(crate) answer: ResetAnswer,
@@ -343,7 +345,8 @@ pub(crate) struct ResetResponse {
 /// The scope of a reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Forgotten {
+#[schemars(rename = "Forgotten")]
+pub enum ResetScope {
     /// One cluster was retired. The agent keeps its id and any other cluster.
     Rival,
     /// All bootstrap state was discarded. The agent continues as a new node.

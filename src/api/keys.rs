@@ -37,7 +37,8 @@ pub struct Undecryptable {
 
 /// The response to `GET /v1/keys` and `POST /v1/keys/…`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct KeysAnswer {
+#[schemars(rename = "KeysAnswer")]
+pub struct KeysResponse {
     /// True if all members responded and applied the requested change, if any.
     pub done: bool,
     /// The keyring of each member, this agent last.

@@ -6,7 +6,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Time;
-use crate::{choice::Choice as _, membership::MemberStatus, node::NodeId, notice, snapshot::About};
+use crate::{
+    choice::StringEnum as _, membership::MemberStatus, node::NodeId, notice, snapshot::AgentStartupInfo,
+};
 
 /// The response to `GET /v1/notices`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -66,7 +68,7 @@ pub struct Subject {
 
 impl Notice {
     /// Converts an internal event to its API form, using the agent's start time in `about` to compute timestamps.
-    pub fn of(notice: &notice::Notice, about: &About) -> Self {
+    pub fn of(notice: &notice::Notice, about: &AgentStartupInfo) -> Self {
         // The conversion fails only for a clock outside the years -9999 to 9999; fall back to the Unix epoch.
         let time = |at: Instant| Time(about.started.wall_at(at).try_into().unwrap_or_default());
         let members = notice.subjects.iter().map(|subject| Subject {

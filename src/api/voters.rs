@@ -47,7 +47,7 @@ pub struct Voters {
     /// The server's own member list; empty if the agents do not manage membership for this kind of server.
     pub members: Vec<Member>,
     /// The agents whose servers are waiting to be admitted or promoted. Only the leader's agent knows them.
-    pub waits: Vec<Wait>,
+    pub waits: Vec<WaitingServerEntry>,
 }
 
 /// An entry in the server's own member list.
@@ -70,7 +70,8 @@ pub struct Member {
 
 /// An agent whose server is waiting to be admitted or promoted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Wait {
+#[schemars(rename = "Wait")]
+pub struct WaitingServerEntry {
     /// The agent's node id.
     pub id: NodeId,
     /// The agent's name.
@@ -84,7 +85,8 @@ pub struct Wait {
 /// The request body of `POST /v1/voters/add`, `/remove` and `/replace`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct WishRequest {
+#[schemars(rename = "WishRequest")]
+pub struct VoterChangeRequest {
     /// The agent or member to add, remove or replace, by id or name.
     pub node: String,
     /// The ticket from a previously returned plan, to execute that plan's first step. If omitted, the request only
@@ -106,9 +108,10 @@ pub struct RecoverRequest {
 
 /// The response to a membership change request that was not refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct WishAnswer {
+#[schemars(rename = "WishAnswer")]
+pub struct VoterChangeResponse {
     /// The status of the requested change.
-    pub verdict: VerdictName,
+    pub verdict: VoterChangeStatus,
     /// A description of the plan, the step that was executed, or the reason for waiting.
     pub text: String,
     /// The ticket with which to execute the plan. It is valid for one use within two minutes.
@@ -122,7 +125,8 @@ pub struct WishAnswer {
 /// The status of a membership change request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum VerdictName {
+#[schemars(rename = "VerdictName")]
+pub enum VoterChangeStatus {
     /// The membership is already in the requested state.
     Done,
     /// The response describes the planned change; nothing was executed.

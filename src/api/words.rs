@@ -11,27 +11,29 @@ use crate::{
 
 /// The operator directives known to an agent. Empty lists are omitted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Words {
+#[schemars(rename = "Words")]
+pub struct OperatorDirectives {
     /// The bootstrap overrides that operators have issued, complete or not; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub overrides: Vec<Offer>,
+    pub overrides: Vec<OverrideDirective>,
     /// The agents that operators have declared permanently gone and that have not responded since; absent if there are
     /// none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub vouched: Vec<Vouched>,
+    pub vouched: Vec<GoneAgentDirective>,
     /// The directives that keep or retire clusters with this name; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub resolved: Vec<Resolved>,
+    pub resolved: Vec<ResolveDirective>,
 }
 
 /// A bootstrap override issued by an operator. It takes effect once all of its founders have accepted it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Offer {
+#[schemars(rename = "Offer")]
+pub struct OverrideDirective {
     /// The id of the cluster that the override creates.
     pub cluster_id: ClusterId,
     /// The operator, node and time of the directive.
     #[serde(flatten)]
-    pub said: Said,
+    pub said: DirectiveOrigin,
     /// The node ids of the new cluster's founders.
     pub founders: Vec<NodeId>,
     /// The clusters that the override retires.
@@ -61,29 +63,32 @@ pub struct MissingFounder {
 
 /// An agent that an operator has declared permanently gone. Bootstrap ignores it unless it responds again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Vouched {
+#[schemars(rename = "Vouched")]
+pub struct GoneAgentDirective {
     /// The agent's id or address.
     pub gone: String,
     /// The operator, node and time of the directive.
     #[serde(flatten)]
-    pub said: Said,
+    pub said: DirectiveOrigin,
 }
 
 /// An operator directive that keeps or retires clusters with this name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Resolved {
+#[schemars(rename = "Resolved")]
+pub struct ResolveDirective {
     /// The cluster to keep; null if the directive only retires a cluster.
     pub keep: Option<ClusterId>,
     /// The retired clusters.
     pub given_up: Vec<ClusterId>,
     /// The operator, node and time of the directive.
     #[serde(flatten)]
-    pub said: Said,
+    pub said: DirectiveOrigin,
 }
 
 /// The origin of an operator directive: who issued it, on which node and when.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Said {
+#[schemars(rename = "Said")]
+pub struct DirectiveOrigin {
     /// The node on which the directive was issued.
     pub said_at: NodeId,
     /// The operator's name, from the request's `From` header; null if there was none.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 
 use super::{
-    at::At,
+    at::ApiFlags,
     client::Client,
     error::CliError,
     output::{Outcome, Output},
@@ -21,7 +21,7 @@ use crate::{
 #[derive(Debug, Args)]
 pub struct JoinArgs {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// Gossip addresses of other agents, as ADDR or ADDR:PORT
     #[arg(required = true, value_name = "ADDR")]
     addrs: Vec<String>,
@@ -30,21 +30,21 @@ pub struct JoinArgs {
 pub(super) async fn join(args: JoinArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let request = api::JoinRequest { addrs: args.addrs };
-    let answer: api::JoinAnswer = client.post("/v1/join", &request).await?;
-    for result in &answer.results {
+    let response: api::JoinResponse = client.post("/v1/join", &request).await?;
+    for result in &response.results {
         match &result.error {
             None => writeln!(output.out, "{} joined", result.addr)?,
             Some(error) => writeln!(output.out, "{} failed: {error}", result.addr)?,
         }
     }
-    Ok(if answer.joined > 0 { Outcome::Done } else { Outcome::Failed })
+    Ok(if response.joined > 0 { Outcome::Done } else { Outcome::Failed })
 }
 
 /// The flags of `leave`.
 #[derive(Debug, Args)]
 pub struct LeaveArgs {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// Remove the local server from the server cluster before stopping
     ///
     /// The agent stops only once the server has been removed. Use this to decommission a host, never for a rolling
@@ -58,7 +58,7 @@ pub struct LeaveArgs {
 
 pub(super) async fn leave(args: LeaveArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
-    let myself: api::Myself = client.read_now("/v1/self").await?;
+    let myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
     if args.for_good && myself.driver.is_none() {
         writeln!(
             output.err,
@@ -67,7 +67,7 @@ pub(super) async fn leave(args: LeaveArgs, output: &mut Output<'_>) -> Result<Ou
         )?;
         return Ok(Outcome::Failed);
     }
-    if args.for_good && !voters::remove_own(&client, myself.id, args.timeout, output).await? {
+    if args.for_good && !voters::remove_local_server(&client, myself.id, args.timeout, output).await? {
         let timeout = humantime::format_duration(args.timeout);
         writeln!(
             output.err,
@@ -84,15 +84,15 @@ pub(super) async fn leave(args: LeaveArgs, output: &mut Output<'_>) -> Result<Ou
 #[derive(Debug, Args)]
 pub struct HealthArgs {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// Also check the local server. Use this for readiness or to pace a rolling change, not as a liveness probe
     #[arg(long = "for", value_enum)]
-    what: Option<Healthy>,
+    what: Option<ServerHealthCheck>,
 }
 
 /// The additional server check that `health --for` performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Healthy {
+enum ServerHealthCheck {
     /// The local server is a voter in the expected cluster and has a leader.
     Vote,
     /// In addition, all replicas have caught up, so the next host may be stopped.
@@ -102,17 +102,21 @@ enum Healthy {
 pub(super) async fn health(args: HealthArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     if let Some(what) = args.what {
-        return votes(&client, what, output).await;
+        return check_voter_health(&client, what, output).await;
     }
-    let answer = client.get("/livez", Duration::ZERO).await?;
-    output.out.write_all(&answer.body)?;
+    let response = client.get("/livez", Duration::ZERO).await?;
+    output.out.write_all(&response.body)?;
     Ok(Outcome::Done)
 }
 
 /// Checks that the local server is a voter and, if the agent has a driver, that it is healthy.
-async fn votes(client: &Client, what: Healthy, output: &mut Output<'_>) -> Result<Outcome, CliError> {
-    let known = client.known().await?;
-    let info: api::Info = client.read_now("/v1/info").await?;
+async fn check_voter_health(
+    client: &Client,
+    what: ServerHealthCheck,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
+    let known = client.peek_bootstrap().await?;
+    let info: api::Info = client.get_json("/v1/info").await?;
     let mut problems = Vec::new();
     if !(known.established && known.me.is_some_and(|me| me.voter)) {
         problems.push(
@@ -122,7 +126,7 @@ async fn votes(client: &Client, what: Healthy, output: &mut Output<'_>) -> Resul
         );
     }
     if info.config.server.is_some() {
-        problems.extend(server_problem(client.read_now("/v1/voters").await?, what));
+        problems.extend(server_problem(client.get_json("/v1/voters").await?, what));
     }
     if problems.is_empty() {
         writeln!(output.out, "the local server is a voter")?;
@@ -133,7 +137,7 @@ async fn votes(client: &Client, what: Healthy, output: &mut Output<'_>) -> Resul
 }
 
 /// Returns the reason why the local server is not a healthy member, if there is one.
-fn server_problem(response: api::voters::VotersResponse, what: Healthy) -> Option<String> {
+fn server_problem(response: api::voters::VotersResponse, what: ServerHealthCheck) -> Option<String> {
     let voters = &response.voters;
     if !voters.answers || response.state == Some(LocalServerState::WrongCluster) {
         let cause = response.troubles.join("; ");
@@ -149,6 +153,6 @@ fn server_problem(response: api::voters::VotersResponse, what: Healthy) -> Optio
     }
     response
         .replication_pending
-        .filter(|_| what == Healthy::Replicated)
+        .filter(|_| what == ServerHealthCheck::Replicated)
         .map(|detail| format!("replication is not complete: {detail}"))
 }

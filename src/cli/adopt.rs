@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use clap::Args;
 
 use super::{
-    at::At,
+    at::ApiFlags,
     client::Client,
-    consent::is_agreed,
+    consent::ask_confirmation,
     error::CliError,
     output::{Outcome, Output},
 };
@@ -26,7 +26,7 @@ use crate::{
 #[derive(Debug, Args)]
 pub(super) struct AdoptArgs {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// Node id of an agent whose server is a voter, as listed by `members`; repeatable [default: all live servers]
     #[arg(long, value_name = "ID")]
     voter: Vec<NodeId>,
@@ -37,7 +37,7 @@ pub(super) struct AdoptArgs {
 
 pub(super) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
-    let members: api::Members = client.read_now("/v1/members").await?;
+    let members: api::Members = client.get_json("/v1/members").await?;
     args.voter.iter_mut().for_each(|id| *id = api::former_id::resolve(&members, *id));
     let is_meant = |member: &&api::Member| {
         let all =
@@ -50,7 +50,7 @@ pub(super) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
         return Ok(Outcome::Failed);
     }
     let names: Vec<String> = meant.iter().map(|member| member.name.to_string()).collect();
-    let known = client.known().await?.cluster_id;
+    let known = client.peek_bootstrap().await?.cluster_id;
     match known {
         None => writeln!(
             output.err,
@@ -65,13 +65,13 @@ pub(super) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
             names.join(", ")
         )?,
     }
-    if !is_agreed(args.yes, output)? {
+    if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
     let ids: BTreeSet<NodeId> = meant.iter().map(|member| member.id).collect();
     let cluster_id = match known {
         Some(known) => known,
-        None => cluster_id(&client, &members.cluster, &ids).await?,
+        None => derive_cluster_id(&client, &members.cluster, &ids).await?,
     };
     let voter = |id: &NodeId| VoterRequest { id: Some(id.to_string()), ..VoterRequest::default() };
     let request = EstablishedRequest {
@@ -87,12 +87,12 @@ pub(super) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
 
 /// Derives the id of the adopted cluster. Uses the server's own cluster identifier if a driver knows it, so that every
 /// node derives the same id. Otherwise uses the ids of the given voters.
-async fn cluster_id(
+async fn derive_cluster_id(
     client: &Client,
     name: &ClusterName,
     voters: &BTreeSet<NodeId>,
 ) -> Result<ClusterId, CliError> {
-    let myself: api::Myself = client.read_now("/v1/self").await?;
+    let myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
     let group = myself.driver.and_then(|driver| Some((driver.server, driver.group?)));
     Ok(match group {
         Some((server, group)) => {

@@ -6,7 +6,7 @@ use crate::api::Time;
 
 /// Formats the time elapsed since `time` in its two largest units, such as `12s`, `3m 20s` or `5days 2h`.
 pub(super) fn age(time: Time) -> String {
-    short(since(time))
+    format_short_duration(since(time))
 }
 
 /// Returns the absolute difference between `time` and now.
@@ -20,7 +20,7 @@ pub(super) fn ago(time: Time) -> String {
 }
 
 /// Formats a duration in its two largest units.
-fn short(duration: Duration) -> String {
+fn format_short_duration(duration: Duration) -> String {
     let text = humantime::format_duration(Duration::from_secs(duration.as_secs())).to_string();
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")
 }
@@ -36,9 +36,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_age_has_two_units() {
+    fn formats_age_in_two_largest_units() {
         for (seconds, text) in [(0, "0s"), (12, "12s"), (200, "3m 20s"), (90_061, "1day 1h")] {
-            assert_eq!(short(Duration::from_secs(seconds)), text);
+            assert_eq!(format_short_duration(Duration::from_secs(seconds)), text);
         }
     }
 }

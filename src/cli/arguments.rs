@@ -75,14 +75,14 @@ mod tests {
     use crate::cli::program;
 
     #[test]
-    fn only_long_flags_before_the_command_are_rewritten() {
+    fn rewrites_only_long_flags_before_exec_command() {
         let words = "-agent exec -h -for=quorum -timeout 1s --rewrite - -15 -- etcd -name a";
         let expected = "-agent exec -h --for=quorum --timeout 1s --rewrite - -15 -- etcd -name a";
         assert_eq!(with_double_dashes(words.split(' ').map(OsString::from)).join(" ".as_ref()), expected);
     }
 
     #[test]
-    fn no_command_has_short_flags_or_values_that_begin_with_a_dash() {
+    fn commands_have_no_short_flags_or_dash_prefixed_values() {
         let mut commands = vec![program()];
         while let Some(command) = commands.pop() {
             for arg in command.get_arguments() {

@@ -16,17 +16,17 @@ const DEFAULT_HTTP: &str = "127.0.0.1:7947";
 
 /// The address of an agent's API and the file containing its token.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct At {
+pub(crate) struct ApiFlags {
     /// Address of the agent's API, as ADDR:PORT or unix:PATH
     #[arg(long, value_name = "ADDR:PORT|unix:PATH", env = variable("http"), hide_env_values = true, default_value = DEFAULT_HTTP,
-          value_parser = first_http)]
+          value_parser = parse_first_http_addr)]
     http: HttpAddr,
     /// File containing the API token, if the agent requires one
     #[arg(long, value_name = "FILE", env = variable("http-token-file"), hide_env_values = true, value_hint = ValueHint::FilePath)]
     http_token_file: Option<OsString>,
 }
 
-impl At {
+impl ApiFlags {
     /// Creates a client for the agent, reading the token file if one is set.
     pub(super) fn client(&self) -> Result<Client, TokenError> {
         // Treat an empty value as unset: `${NAME:-}` in a Compose file produces one.
@@ -41,7 +41,7 @@ impl At {
 
 /// Parses the first address of a comma-separated list, because the environment variable is shared with the agent, which
 /// may listen on several. An empty value counts as unset, as for all variables.
-fn first_http(text: &str) -> Result<HttpAddr, String> {
+fn parse_first_http_addr(text: &str) -> Result<HttpAddr, String> {
     let first = unquoted(text.trim()).split(',').map(str::trim).find(|addr| !addr.is_empty());
     value::http(first.unwrap_or(DEFAULT_HTTP))
 }
@@ -52,8 +52,8 @@ mod tests {
     use crate::config::FLAGS;
 
     #[test]
-    fn a_client_takes_the_place_of_the_api_from_the_flags_of_the_agent() {
-        let command = At::augment_args(clap::Command::new("client"));
+    fn client_flags_use_same_env_variables_as_agent() {
+        let command = ApiFlags::augment_args(clap::Command::new("client"));
         for arg in command.get_arguments() {
             let name = arg.get_long().unwrap();
             let flag = FLAGS.iter().find(|flag| flag.name == name).unwrap();

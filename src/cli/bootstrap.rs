@@ -6,20 +6,20 @@ use serde::Serialize;
 
 use super::{
     adopt::{self, AdoptArgs},
-    at::At,
-    client::{Answer, Client, LOOK},
-    consent::is_agreed,
+    at::ApiFlags,
+    client::{BOOTSTRAP_PEEK_PATH, Client, RawApiResponse},
+    consent::ask_confirmation,
     error::CliError,
     output::{Format, Outcome, Output},
     overriding::{self, OverrideArgs},
-    reach::reach,
+    reach::describe_directive_scope,
     sentence, table,
     verify::{self, VerifyArgs},
-    view::View,
+    view::WatchFlags,
 };
 use crate::{
     api::founding::{
-        Bootstrap, EstablishedRequest, Forgotten, ResetRequest, ResetResponse, ResolveRequest, VoterRequest,
+        Bootstrap, EstablishedRequest, ResetRequest, ResetResponse, ResetScope, ResolveRequest, VoterRequest,
         VouchRequest,
     },
     bootstrap::ClusterId,
@@ -32,9 +32,9 @@ use crate::{
 pub struct BootstrapArgs {
     /// The subcommand to run instead of showing the decision
     #[command(subcommand)]
-    act: Option<Act>,
+    act: Option<BootstrapSubcommand>,
     #[command(flatten)]
-    view: View,
+    view: WatchFlags,
     /// Output format; the table starts with a summary of what to do
     #[arg(long, value_enum, default_value = "table")]
     format: Format,
@@ -42,7 +42,7 @@ pub struct BootstrapArgs {
 
 /// The subcommands of `bootstrap`.
 #[derive(Debug, Subcommand)]
-enum Act {
+enum BootstrapSubcommand {
     /// Report that the cluster has formed
     ///
     /// Use this for a server that does not send the report itself.
@@ -76,14 +76,14 @@ enum Act {
 #[derive(Debug, Args)]
 struct RetractArgs {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
 }
 
 /// The flags of `bootstrap resolve`.
 #[derive(Debug, Args)]
 struct ResolveArgs {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// Id of the cluster to keep
     #[arg(long, value_name = "ID")]
     keep: ClusterId,
@@ -96,7 +96,7 @@ struct ResolveArgs {
 #[derive(Debug, Args)]
 struct VouchArgs {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// Node id or address of the agent that is permanently gone
     #[arg(long, value_name = "ADDR|ID")]
     gone: String,
@@ -109,14 +109,14 @@ struct VouchArgs {
 #[derive(Debug, Args)]
 struct CompleteArgs {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// Version of the voter list, such as the log index of the server's configuration; the highest wins [default: newer
     /// than all lists reported without a version]
     #[arg(long, value_name = "N")]
     config_index: Option<u64>,
     /// A voter, by node id, ordinal or endpoint (such as `raft=10.0.0.9:5001`); use `4=ID` to give a new voter's
     /// number; repeatable [default: the known voters]
-    #[arg(long, value_name = "[N=]ID|ORDINAL|NAME=ADDR", value_parser = voter)]
+    #[arg(long, value_name = "[N=]ID|ORDINAL|NAME=ADDR", value_parser = parse_voter)]
     voter: Vec<VoterRequest>,
     /// Adopt the cluster given by --cluster-id, which this agent did not bootstrap
     #[arg(long, requires = "cluster_id")]
@@ -130,7 +130,7 @@ struct CompleteArgs {
 #[derive(Debug, Args)]
 struct ResetArgs {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// Retire this cluster instead of resetting the agent
     #[arg(long, value_name = "ID", conflicts_with = "i_will_lose_data")]
     cluster: Option<ClusterId>,
@@ -142,10 +142,10 @@ struct ResetArgs {
     yes: bool,
 }
 
-fn voter(text: &str) -> Result<VoterRequest, String> {
+fn parse_voter(text: &str) -> Result<VoterRequest, String> {
     if let Some((name, address)) = text.split_once('=') {
         if let Ok(number) = name.parse() {
-            let named = voter(address)?;
+            let named = parse_voter(address)?;
             let is_numbered = named.ordinal.is_some();
             let voter = VoterRequest { ordinal: Some(number), ..named };
             return if is_numbered { Err(format!("has two numbers: write {number}=ID")) } else { Ok(voter) };
@@ -165,27 +165,31 @@ fn voter(text: &str) -> Result<VoterRequest, String> {
 pub(super) async fn run(args: BootstrapArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     match args.act {
         None => {
-            let show = |client: &Client, answer: &Answer, output: &mut Output<'_>| {
-                writeln!(output.out, "{}\n", sentence::bootstrap(&client.read(LOOK, answer)?))?;
-                table::outline(output, &client.read(LOOK, answer)?)?;
+            let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
+                writeln!(
+                    output.out,
+                    "{}\n",
+                    sentence::bootstrap(&client.parse(BOOTSTRAP_PEEK_PATH, response)?)
+                )?;
+                table::show_fields(output, &client.parse(BOOTSTRAP_PEEK_PATH, response)?)?;
                 Ok(Outcome::Done)
             };
-            args.view.run(LOOK, args.format, output, show).await
+            args.view.run(BOOTSTRAP_PEEK_PATH, args.format, output, show).await
         }
-        Some(Act::Complete(args)) => complete(args, output).await,
-        Some(Act::Adopt(args)) => adopt::run(args, output).await,
-        Some(Act::Override(args)) => overriding::run(args, output).await,
-        Some(Act::Retract(args)) => retract(args, output).await,
-        Some(Act::Resolve(args)) => resolve(args, output).await,
-        Some(Act::Reset(args)) => reset(args, output).await,
-        Some(Act::Vouch(args)) => vouch(args, output).await,
-        Some(Act::Verify(args)) => verify::run(&args, output),
+        Some(BootstrapSubcommand::Complete(args)) => complete(args, output).await,
+        Some(BootstrapSubcommand::Adopt(args)) => adopt::run(args, output).await,
+        Some(BootstrapSubcommand::Override(args)) => overriding::run(args, output).await,
+        Some(BootstrapSubcommand::Retract(args)) => retract(args, output).await,
+        Some(BootstrapSubcommand::Resolve(args)) => resolve(args, output).await,
+        Some(BootstrapSubcommand::Reset(args)) => reset(args, output).await,
+        Some(BootstrapSubcommand::Vouch(args)) => vouch(args, output).await,
+        Some(BootstrapSubcommand::Verify(args)) => verify::run(&args, output),
     }
 }
 
 async fn complete(args: CompleteArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
-    let known = client.known().await?.cluster_id;
+    let known = client.peek_bootstrap().await?.cluster_id;
     let Some(cluster_id) = args.cluster_id.or(known) else {
         writeln!(output.err, "no cluster is known here: bootstrap one first, see `chronik-agent bootstrap`")?;
         return Ok(Outcome::Failed);
@@ -213,7 +217,7 @@ async fn complete(args: CompleteArgs, output: &mut Output<'_>) -> Result<Outcome
 
 async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
-    let known = client.known().await?;
+    let known = client.peek_bootstrap().await?;
     let request = ResetRequest {
         i_will_lose_data: args.i_will_lose_data,
         cluster_id: args.cluster.map(|id| id.to_string()),
@@ -234,14 +238,16 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
              its cluster again."
         )?;
     }
-    if !is_agreed(args.yes, output)? {
+    if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
     let ResetResponse { forgotten, answer } = client.post("/v1/bootstrap/reset", &request).await?;
     match (answer.new_id, args.cluster) {
         (Some(id), _) => writeln!(output.out, "the agent starts over as node {id}")?,
-        (None, Some(id)) => writeln!(output.out, "cluster {id} is retired{}", reach(&client).await?)?,
-        (None, None) if forgotten == Some(Forgotten::Rival) => {
+        (None, Some(id)) => {
+            writeln!(output.out, "cluster {id} is retired{}", describe_directive_scope(&client).await?)?
+        }
+        (None, None) if forgotten == Some(ResetScope::Rival) => {
             writeln!(output.out, "the other cluster is forgotten")?
         }
         (None, None) => writeln!(output.out, "the agent starts over as a new node")?,
@@ -264,12 +270,12 @@ async fn resolve(args: ResolveArgs, output: &mut Output<'_>) -> Result<Outcome, 
          their data directories are emptied, and then join it.",
         args.keep
     )?;
-    if !is_agreed(args.yes, output)? {
+    if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
     let request = ResolveRequest { keep: args.keep.to_string() };
     let done = format!("cluster {} is kept", args.keep);
-    speak(&client, "/v1/bootstrap/resolve", &request, &done, output).await
+    send_directive(&client, "/v1/bootstrap/resolve", &request, &done, output).await
 }
 
 async fn vouch(args: VouchArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
@@ -280,16 +286,16 @@ async fn vouch(args: VouchArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
          this can cause a split brain: continue only if the agent is permanently gone.",
         args.gone
     )?;
-    if !is_agreed(args.yes, output)? {
+    if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
     let done = format!("{} is no longer counted", args.gone);
-    speak(&client, "/v1/bootstrap/vouch", &VouchRequest { gone: args.gone }, &done, output).await
+    send_directive(&client, "/v1/bootstrap/vouch", &VouchRequest { gone: args.gone }, &done, output).await
 }
 
 /// Sends an operator directive, then prints the `done` message, the nodes on which it applies, and the resulting
 /// decision.
-async fn speak(
+async fn send_directive(
     client: &Client,
     path: &str,
     request: &impl Serialize,
@@ -297,6 +303,11 @@ async fn speak(
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
     let answer: Bootstrap = client.post(path, request).await?;
-    writeln!(output.out, "{done}{}; the decision is {}", reach(client).await?, answer.decision)?;
+    writeln!(
+        output.out,
+        "{done}{}; the decision is {}",
+        describe_directive_scope(client).await?,
+        answer.decision
+    )?;
     Ok(Outcome::Done)
 }

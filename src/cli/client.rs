@@ -27,11 +27,11 @@ use crate::{
 };
 
 /// The path that reads the bootstrap decision without recording the read as a request from the local server.
-pub(super) const LOOK: &str = "/v1/bootstrap?look=true";
+pub(super) const BOOTSTRAP_PEEK_PATH: &str = "/v1/bootstrap?look=true";
 
 /// The response timeout, added to any long-poll duration. A loopback request takes a millisecond, but joining many
 /// unresponsive addresses takes several seconds.
-const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// An error from a request to the agent's API.
 #[derive(Debug, thiserror::Error)]
@@ -90,7 +90,7 @@ pub enum ClientError {
 impl ClientError {
     /// Returns true if a retry may succeed, because the agent may be starting, stopping or restarting, or its disk may
     /// be full.
-    pub(super) fn will_pass(&self) -> bool {
+    pub(super) fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Broken { .. } | Self::Silent { .. } => true,
             Self::Refused { status, .. } => *status == StatusCode::SERVICE_UNAVAILABLE,
@@ -101,7 +101,7 @@ impl ClientError {
 
 /// A successful response from the agent.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct RawApiResponse {
     /// The `X-Chronik-Index` header, if there is one.
     pub(super) index: Option<u64>,
     /// The response body.
@@ -111,7 +111,7 @@ pub(super) struct Answer {
 /// A client of the agent at one address.
 #[derive(Debug, Clone)]
 pub(super) struct Client {
-    at: HttpAddr,
+    addr: HttpAddr,
     token: Option<Token>,
 }
 
@@ -125,22 +125,22 @@ impl Client {
             }
             at @ (HttpAddr::Tcp(_) | HttpAddr::Unix(_)) => at,
         };
-        Self { at, token }
+        Self { addr: at, token }
     }
 
     /// Sends a `GET` request. `wait` is the long-poll duration requested in `path`, and extends the timeout.
-    pub(super) async fn get(&self, path: &str, wait: Duration) -> Result<Answer, ClientError> {
+    pub(super) async fn get(&self, path: &str, wait: Duration) -> Result<RawApiResponse, ClientError> {
         self.request(Method::GET, path, Bytes::new(), wait).await
     }
 
     /// Sends a `GET` request without long polling and parses the JSON response.
-    pub(super) async fn read_now<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        self.read(path, &self.get(path, Duration::ZERO).await?)
+    pub(super) async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+        self.parse(path, &self.get(path, Duration::ZERO).await?)
     }
 
     /// Fetches the bootstrap decision without recording the read as a request from the local server.
-    pub(super) async fn known(&self) -> Result<Bootstrap, ClientError> {
-        self.read_now(LOOK).await
+    pub(super) async fn peek_bootstrap(&self) -> Result<Bootstrap, ClientError> {
+        self.get_json(BOOTSTRAP_PEEK_PATH).await
     }
 
     pub(super) async fn post<T: DeserializeOwned>(
@@ -148,11 +148,11 @@ impl Client {
         path: &str,
         request: &impl Serialize,
     ) -> Result<T, ClientError> {
-        self.read(path, &self.post_bytes(path, body(request)).await?)
+        self.parse(path, &self.post_bytes(path, to_json_body(request)).await?)
     }
 
     /// Sends a `POST` request with a raw body, which may be empty.
-    pub(super) async fn post_bytes(&self, path: &str, body: Bytes) -> Result<Answer, ClientError> {
+    pub(super) async fn post_bytes(&self, path: &str, body: Bytes) -> Result<RawApiResponse, ClientError> {
         self.request(Method::POST, path, body, Duration::ZERO).await
     }
 
@@ -161,22 +161,27 @@ impl Client {
         path: &str,
         request: &impl Serialize,
     ) -> Result<T, ClientError> {
-        self.read(path, &self.request(Method::PUT, path, body(request), Duration::ZERO).await?)
+        self.parse(path, &self.request(Method::PUT, path, to_json_body(request), Duration::ZERO).await?)
     }
 
     pub(super) async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        self.read(path, &self.request(Method::DELETE, path, Bytes::new(), Duration::ZERO).await?)
+        self.parse(path, &self.request(Method::DELETE, path, Bytes::new(), Duration::ZERO).await?)
     }
 
     /// Parses the JSON response from `path`, falling back to the schema of the first release.
-    pub(super) fn read<T: DeserializeOwned>(&self, path: &str, answer: &Answer) -> Result<T, ClientError> {
-        serde_json::from_slice(&answer.body).or_else(|error| {
-            legacy::read(path, &answer.body).ok_or_else(|| self.not_understood(path, error.to_string()))
+    pub(super) fn parse<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        response: &RawApiResponse,
+    ) -> Result<T, ClientError> {
+        serde_json::from_slice(&response.body).or_else(|error| {
+            legacy::parse_with_defaults(path, &response.body)
+                .ok_or_else(|| self.invalid_response(path, error.to_string()))
         })
     }
 
-    fn not_understood(&self, path: &str, error: String) -> ClientError {
-        let (at, path) = (self.at.clone(), path.to_owned());
+    fn invalid_response(&self, path: &str, error: String) -> ClientError {
+        let (at, path) = (self.addr.clone(), path.to_owned());
         ClientError::NotUnderstood { at, path, error }
     }
 
@@ -187,13 +192,13 @@ impl Client {
         path: &str,
         body: Bytes,
         wait: Duration,
-    ) -> Result<Answer, ClientError> {
+    ) -> Result<RawApiResponse, ClientError> {
         let mut request = (path.to_owned(), body);
         loop {
             let (path, body) = &request;
             let result = self.send(method.clone(), path, body.clone(), wait).await;
             let Err(ClientError::Refused { status: 400, detail, .. }) = &result else { return result };
-            let Some(reduced) = legacy::reduce(path, body, detail) else { return result };
+            let Some(reduced) = legacy::strip_unsupported(path, body, detail) else { return result };
             request = reduced;
         }
     }
@@ -204,10 +209,10 @@ impl Client {
         path: &str,
         body: Bytes,
         wait: Duration,
-    ) -> Result<Answer, ClientError> {
-        let within = wait + ANSWER_WITHIN;
+    ) -> Result<RawApiResponse, ClientError> {
+        let within = wait + RESPONSE_TIMEOUT;
         let asked = async {
-            match &self.at {
+            match &self.addr {
                 HttpAddr::Tcp(addr) => {
                     let stream = TcpStream::connect(addr).await.map_err(|error| self.unreachable(&error))?;
                     self.exchange(stream, method, path, body).await
@@ -219,7 +224,7 @@ impl Client {
                 }
             }
         };
-        let silent = |_| ClientError::Silent { at: self.at.clone(), within };
+        let silent = |_| ClientError::Silent { at: self.addr.clone(), within };
         tokio::time::timeout(within, asked).await.map_err(silent)?
     }
 
@@ -227,7 +232,7 @@ impl Client {
         // Drop the error number from messages such as "Connection refused (os error 111)"; it adds nothing.
         let text = error.to_string();
         let text = text.split(" (os error").next().unwrap_or(&text).to_lowercase();
-        ClientError::Unreachable { at: self.at.clone(), error: text }
+        ClientError::Unreachable { at: self.addr.clone(), error: text }
     }
 
     async fn exchange(
@@ -236,14 +241,14 @@ impl Client {
         method: Method,
         path: &str,
         body: Bytes,
-    ) -> Result<Answer, ClientError> {
-        let broken = |error| ClientError::Broken { at: self.at.clone(), error };
-        let host = match &self.at {
+    ) -> Result<RawApiResponse, ClientError> {
+        let broken = |error| ClientError::Broken { at: self.addr.clone(), error };
+        let host = match &self.addr {
             HttpAddr::Tcp(addr) => addr.to_string(),
             HttpAddr::Unix(_) => "localhost".to_owned(),
         };
         let mut request = Request::builder().uri(path).header(HOST, host);
-        if let Some(person) = person().filter(|_| method != Method::GET) {
+        if let Some(person) = operator_name().filter(|_| method != Method::GET) {
             request = request.header(FROM, person.as_str().as_bytes());
         }
         request = request.method(method);
@@ -264,16 +269,16 @@ impl Client {
         let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
         let body = response.into_body().collect().await.map_err(broken)?.to_bytes();
         if status == StatusCode::OK {
-            return Ok(Answer { index, body });
+            return Ok(RawApiResponse { index, body });
         }
         let problem: api::Problem = serde_json::from_slice(&body)
-            .map_err(|_| self.not_understood(path, format!("status {status}")))?;
-        let (at, path, status) = (self.at.clone(), path.to_owned(), status.as_u16());
+            .map_err(|_| self.invalid_response(path, format!("status {status}")))?;
+        let (at, path, status) = (self.addr.clone(), path.to_owned(), status.as_u16());
         Err(ClientError::Refused { at, path, status, detail: problem.detail })
     }
 }
 
-fn body(request: &impl Serialize) -> Bytes {
+fn to_json_body(request: &impl Serialize) -> Bytes {
     serde_json::to_vec(request).expect("requests have text keys only and serialise infallibly").into()
 }
 
@@ -288,7 +293,7 @@ pub(super) fn with_query<'a>(path: &str, pairs: impl IntoIterator<Item = (&'a st
 }
 
 /// Returns the login name of the user running the command, which the agent records with operator directives.
-fn person() -> Option<PersonName> {
+fn operator_name() -> Option<PersonName> {
     let names = ["SUDO_USER", "USER", "LOGNAME"].into_iter().filter_map(std::env::var_os);
     names.filter_map(|name| name.to_str()?.parse().ok()).next()
 }

@@ -3,8 +3,8 @@
 use std::{str::FromStr, time::Duration};
 
 use super::{
-    client::{Answer, Client, ClientError, with_query},
-    waiting::Waiting,
+    client::{Client, ClientError, RawApiResponse, with_query},
+    waiting::WaitProgress,
 };
 use crate::{
     api::{self, founding::DecisionName},
@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The maximum duration of one long poll, short enough not to hit a proxy's idle timeout.
-const SLICE: Duration = Duration::from_secs(30);
+const LONG_POLL_DURATION: Duration = Duration::from_secs(30);
 
 /// A state of the agent to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,29 +53,29 @@ impl FromStr for Condition {
 
 /// The result of checking a response against the condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Standing {
+enum ConditionStatus {
     /// The condition is met.
     Met,
     /// The condition is not met yet. The text says what is missing.
-    Lacks(String),
+    Unmet(String),
     /// The decision is `conflict`, which waiting will not resolve. The text gives the reasons.
     Conflict(String),
 }
 
 /// The party on whose behalf the bootstrap decision is requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Asker {
+pub(super) enum DecisionRequester {
     /// The server itself. The agent records it when it returns a `bootstrap` decision.
     Server,
     /// A launcher such as `exec`, which reports the server's start separately. Holds the server's id, if known.
-    Starter(Option<String>),
+    Launcher(Option<String>),
 }
 
 /// The outcome of waiting for a condition.
 #[derive(Debug)]
-pub(super) enum Waited {
+pub(super) enum ConditionWaitResult {
     /// The condition was met by this response.
-    Met(Answer),
+    Met(RawApiResponse),
     /// The decision is `conflict`, for the given reasons.
     Conflict(String),
     /// The timeout expired.
@@ -94,36 +94,36 @@ impl Condition {
     }
 
     /// Returns the query parameters that identify the requester.
-    fn about(self, asker: &Asker) -> impl Iterator<Item = (&'static str, String)> {
+    fn requester_query(self, asker: &DecisionRequester) -> impl Iterator<Item = (&'static str, String)> {
         let starter = match asker {
-            Asker::Starter(id) if self.path() == "/v1/bootstrap" => Some(id),
-            Asker::Starter(_) | Asker::Server => None,
+            DecisionRequester::Launcher(id) if self.path() == "/v1/bootstrap" => Some(id),
+            DecisionRequester::Launcher(_) | DecisionRequester::Server => None,
         };
         let look = starter.map(|_| ("look", "true".to_owned()));
         let server_id = starter.and_then(Clone::clone).map(|id| ("server_id", id));
         look.into_iter().chain(server_id)
     }
 
-    fn standing(self, client: &Client, answer: &Answer) -> Result<Standing, ClientError> {
+    fn evaluate(self, client: &Client, response: &RawApiResponse) -> Result<ConditionStatus, ClientError> {
         let lack = match self {
             Self::Joined => {
-                let myself: api::Myself = client.read(self.path(), answer)?;
+                let myself: api::LocalAgentInfo = client.parse(self.path(), response)?;
                 (!myself.joined).then(|| "the agent has not been in contact with another one".to_owned())
             }
             Self::Members(wanted) => {
-                let members: api::Members = client.read(self.path(), answer)?;
+                let members: api::Members = client.parse(self.path(), response)?;
                 let alive = members.members.iter().filter(|member| member.status == MemberStatus::Alive);
                 let alive = alive.count();
                 (alive < wanted).then(|| format!("{alive} of {wanted} members are alive"))
             }
             Self::Quorum => {
-                let quorum: api::Quorum = client.read(self.path(), answer)?;
+                let quorum: api::Quorum = client.parse(self.path(), response)?;
                 (!quorum.has_quorum).then(|| quorum.reasons.join("; "))
             }
             Self::Bootstrap | Self::Established | Self::Vote => {
-                let bootstrap: api::founding::Bootstrap = client.read(self.path(), answer)?;
+                let bootstrap: api::founding::Bootstrap = client.parse(self.path(), response)?;
                 if bootstrap.decision == DecisionName::Conflict {
-                    return Ok(Standing::Conflict(bootstrap.why()));
+                    return Ok(ConditionStatus::Conflict(bootstrap.why()));
                 }
                 let waits = bootstrap.decision == DecisionName::Wait;
                 let votes = bootstrap.established && bootstrap.me.as_ref().is_some_and(|me| me.voter);
@@ -137,50 +137,53 @@ impl Condition {
                 (!met).then(|| if waits { bootstrap.why() } else { lack.to_owned() })
             }
         };
-        Ok(lack.map_or(Standing::Met, Standing::Lacks))
+        Ok(lack.map_or(ConditionStatus::Met, ConditionStatus::Unmet))
     }
 
     /// Polls the agent until the condition is met, a conflict occurs or `limit` expires.
     pub(super) async fn wait(
         self,
         client: &Client,
-        asker: &Asker,
+        asker: &DecisionRequester,
         limit: Option<Duration>,
-        waiting: &mut Waiting<'_, '_>,
-    ) -> Result<Waited, ClientError> {
-        let asked = self.until(client, asker, waiting);
+        waiting: &mut WaitProgress<'_, '_>,
+    ) -> Result<ConditionWaitResult, ClientError> {
+        let asked = self.poll_until_met(client, asker, waiting);
         match limit {
             None => asked.await,
-            Some(limit) => tokio::time::timeout(limit, asked).await.unwrap_or(Ok(Waited::TimedOut)),
+            Some(limit) => {
+                tokio::time::timeout(limit, asked).await.unwrap_or(Ok(ConditionWaitResult::TimedOut))
+            }
         }
     }
 
-    async fn until(
+    async fn poll_until_met(
         self,
         client: &Client,
-        asker: &Asker,
-        waiting: &mut Waiting<'_, '_>,
-    ) -> Result<Waited, ClientError> {
+        asker: &DecisionRequester,
+        waiting: &mut WaitProgress<'_, '_>,
+    ) -> Result<ConditionWaitResult, ClientError> {
         let mut index: Option<u64> = None;
         loop {
-            let poll =
-                index.map(|index| [("index", index.to_string()), ("wait", format!("{}s", SLICE.as_secs()))]);
-            let path = with_query(self.path(), self.about(asker).chain(poll.into_iter().flatten()));
-            let answer = match waiting.during(client.get(&path, SLICE)).await {
+            let poll = index.map(|index| {
+                [("index", index.to_string()), ("wait", format!("{}s", LONG_POLL_DURATION.as_secs()))]
+            });
+            let path = with_query(self.path(), self.requester_query(asker).chain(poll.into_iter().flatten()));
+            let response = match waiting.report_during(client.get(&path, LONG_POLL_DURATION)).await {
                 // Retry without the index, because a restarted agent numbers its changes from the beginning.
-                Err(error) if error.will_pass() => {
-                    waiting.lacks(error.to_string());
-                    let path = with_query(self.path(), self.about(asker));
-                    waiting.insist(async || client.get(&path, SLICE).await).await?
+                Err(error) if error.is_transient() => {
+                    waiting.set_reason(error.to_string());
+                    let path = with_query(self.path(), self.requester_query(asker));
+                    waiting.retry(async || client.get(&path, LONG_POLL_DURATION).await).await?
                 }
                 answered => answered?,
             };
-            match self.standing(client, &answer)? {
-                Standing::Met => return Ok(Waited::Met(answer)),
-                Standing::Conflict(why) => return Ok(Waited::Conflict(why)),
-                Standing::Lacks(missing) => {
-                    waiting.lacks(missing);
-                    index = answer.index;
+            match self.evaluate(client, &response)? {
+                ConditionStatus::Met => return Ok(ConditionWaitResult::Met(response)),
+                ConditionStatus::Conflict(why) => return Ok(ConditionWaitResult::Conflict(why)),
+                ConditionStatus::Unmet(missing) => {
+                    waiting.set_reason(missing);
+                    index = response.index;
                 }
             }
         }
@@ -192,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conditions_are_strict() {
+    fn parses_valid_conditions_and_rejects_others() {
         assert_eq!("members=3".parse(), Ok(Condition::Members(3)));
         assert_eq!("joined".parse(), Ok(Condition::Joined));
         assert_eq!("quorum".parse(), Ok(Condition::Quorum));

@@ -8,21 +8,21 @@ use clap::{Args, Subcommand};
 use serde_json::{Map, Value};
 
 use super::{
-    at::At,
-    client::{ClientError, LOOK},
+    at::ApiFlags,
+    client::{BOOTSTRAP_PEEK_PATH, ClientError},
     error::CliError,
     output::{Outcome, Output},
 };
 
 /// The API paths whose responses go into a bundle. Secrets are masked or absent in all of them.
-const PATHS: [&str; 13] = [
+const BUNDLE_PATHS: [&str; 13] = [
     "/v1/status",
     "/v1/self",
     "/v1/info",
     "/v1/config",
     "/v1/members",
     "/v1/quorum",
-    LOOK,
+    BOOTSTRAP_PEEK_PATH,
     "/v1/voters",
     "/v1/reachability",
     "/v1/discovery",
@@ -35,18 +35,18 @@ const PATHS: [&str; 13] = [
 #[derive(Debug, Args)]
 pub struct DebugArgs {
     #[command(subcommand)]
-    act: Act,
+    act: DebugSubcommand,
 }
 
 /// The subcommands of `debug`.
 #[derive(Debug, Subcommand)]
-enum Act {
+enum DebugSubcommand {
     /// Write the agent's diagnostics to a JSON file
     ///
     /// The file contains the agent's state, configuration, metrics and recent events, but no secrets.
     Bundle {
         #[command(flatten)]
-        at: At,
+        at: ApiFlags,
         /// Output file, or - for standard output
         #[arg(long, value_name = "FILE", default_value = "chronik-agent-debug.json")]
         output: PathBuf,
@@ -54,13 +54,13 @@ enum Act {
 }
 
 pub(super) async fn run(args: DebugArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
-    let Act::Bundle { at, output: file } = args.act;
+    let DebugSubcommand::Bundle { at, output: file } = args.act;
     let client = at.client()?;
     let mut bundle = Map::new();
-    for path in PATHS {
+    for path in BUNDLE_PATHS {
         let part = match client.get(path, Duration::ZERO).await {
-            Ok(answer) => serde_json::from_slice(&answer.body)
-                .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(&answer.body).into_owned())),
+            Ok(response) => serde_json::from_slice(&response.body)
+                .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(&response.body).into_owned())),
             // Record a refusal in the bundle. For example, an agent without keys refuses `/v1/keys`.
             Err(ClientError::Refused { detail, .. }) => serde_json::json!({ "refused": detail }),
             Err(error) => return Err(error.into()),

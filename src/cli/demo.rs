@@ -10,9 +10,9 @@ use clap::Args;
 
 use super::{
     client::Client,
-    demo_keys::Keys,
-    demo_node::{Node, Server},
-    demo_screen::{Medium, Row, Screen},
+    demo_keys::KeyPressReader,
+    demo_node::{DemoHost, DemoServerKind},
+    demo_screen::{DemoOutputKind, Row, Screen},
     error::CliError,
     output::{Outcome, Output},
 };
@@ -25,9 +25,9 @@ use crate::{
 pub use super::error::DemoError;
 
 /// The interval between polls of the agents, short enough to show the brief suspect state.
-const REFRESH: Duration = Duration::from_millis(200);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout for polling one agent, after which the table shows it as unresponsive.
-const ANSWER_WITHIN: Duration = Duration::from_millis(300);
+const POLL_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The flags of `demo`.
 #[derive(Debug, Args)]
@@ -37,7 +37,7 @@ pub struct DemoArgs {
     nodes: u16,
     /// Also run a real server of this kind with each agent
     #[arg(long, value_enum)]
-    server: Option<Server>,
+    server: Option<DemoServerKind>,
     /// Keep the state and logs on exit, and print their location
     #[arg(long)]
     keep: bool,
@@ -56,7 +56,7 @@ pub(super) async fn run(
         () = std::future::ready(()) => {}
     }
     let dir = std::env::temp_dir().join(format!("chronik-agent-demo-{}", std::process::id()));
-    let mut nodes = Node::start_all(args.nodes, args.server, &dir)?;
+    let mut nodes = DemoHost::start_all(args.nodes, args.server, &dir)?;
     let shown = watch(&mut nodes, output, interrupt.as_mut()).await;
     stop(&mut nodes).await;
     if args.keep {
@@ -68,29 +68,29 @@ pub(super) async fn run(
 }
 
 async fn watch(
-    nodes: &mut [Node],
+    nodes: &mut [DemoHost],
     output: &mut Output<'_>,
     mut interrupt: Pin<&mut impl Future<Output = ()>>,
 ) -> Result<(), CliError> {
-    let mut keys = if output.terminal { Keys::listen() } else { None };
+    let mut keys = if output.terminal { KeyPressReader::listen() } else { None };
     let page = nodes.first().map(|node| format!("in a browser: http://{}/ui", node.http()));
     let last = nodes.len().min(9);
     let hint = if keys.is_some() {
         format!("press {last} to kill node-{last}, and again to bring it back; q quits")
     } else {
-        let victim = nodes.last().map_or(0, Node::pid);
+        let victim = nodes.last().map_or(0, DemoHost::pid);
         format!("try `kill -9 {victim}` to see the others notice; Ctrl-C quits")
     };
-    let medium = if output.terminal { Medium::Terminal } else { Medium::Pipe };
+    let medium = if output.terminal { DemoOutputKind::Terminal } else { DemoOutputKind::Pipe };
     let mut screen = Screen::new(medium, page.into_iter().chain([hint]).collect());
     loop {
-        if keys.is_none() && nodes.iter_mut().all(|node| node.end().is_some()) {
-            let last = nodes.first().map_or_else(String::new, Node::last_words);
+        if keys.is_none() && nodes.iter_mut().all(|node| node.exit_status().is_some()) {
+            let last = nodes.first().map_or_else(String::new, DemoHost::last_log_line);
             return Err(DemoError::AllEnded(last).into());
         }
         // Race against the interrupt, so that Ctrl-C does not wait for a paused agent.
         let rows = tokio::select! {
-            rows = rows(nodes) => rows,
+            rows = collect_rows(nodes) => rows,
             () = interrupt.as_mut() => return Ok(()),
         };
         screen.draw(output.out, &rows)?;
@@ -101,12 +101,12 @@ async fn watch(
             }
         };
         tokio::select! {
-            () = tokio::time::sleep(REFRESH) => {}
+            () = tokio::time::sleep(REFRESH_INTERVAL) => {}
             () = interrupt.as_mut() => return Ok(()),
             key = pressed => match key.to_digit(10) {
                 Some(number) => {
                     let place = (number as usize).wrapping_sub(1);
-                    nodes.get_mut(place).map_or(Ok(()), Node::toggle)?;
+                    nodes.get_mut(place).map_or(Ok(()), DemoHost::toggle)?;
                 }
                 None if key == 'q' => return Ok(()),
                 None => {}
@@ -116,31 +116,31 @@ async fn watch(
 }
 
 /// The API responses fetched from one demo agent.
-struct View {
+struct DemoAgentStatus {
     members: api::Members,
     quorum: api::Quorum,
     bootstrap: api::founding::Bootstrap,
-    myself: api::Myself,
+    myself: api::LocalAgentInfo,
 }
 
-async fn view(node: &Node) -> Option<View> {
+async fn fetch_status(node: &DemoHost) -> Option<DemoAgentStatus> {
     let client = Client::new(HttpAddr::Tcp(node.http()), None);
     let ask = async {
-        Some(View {
-            members: client.read_now("/v1/members").await.ok()?,
-            quorum: client.read_now("/v1/quorum").await.ok()?,
-            bootstrap: client.known().await.ok()?,
-            myself: client.read_now("/v1/self").await.ok()?,
+        Some(DemoAgentStatus {
+            members: client.get_json("/v1/members").await.ok()?,
+            quorum: client.get_json("/v1/quorum").await.ok()?,
+            bootstrap: client.peek_bootstrap().await.ok()?,
+            myself: client.get_json("/v1/self").await.ok()?,
         })
     };
-    tokio::time::timeout(ANSWER_WITHIN, ask).await.ok()?
+    tokio::time::timeout(POLL_TIMEOUT, ask).await.ok()?
 }
 
-async fn rows(nodes: &mut [Node]) -> Vec<Row> {
+async fn collect_rows(nodes: &mut [DemoHost]) -> Vec<Row> {
     let mut rows = Vec::with_capacity(nodes.len());
     for node in nodes {
-        let ended = node.end();
-        let view = if ended.is_none() { view(node).await } else { None };
+        let ended = node.exit_status();
+        let view = if ended.is_none() { fetch_status(node).await } else { None };
         let unknown = || "-".to_owned();
         rows.push(Row {
             name: node.name.clone(),
@@ -149,15 +149,15 @@ async fn rows(nodes: &mut [Node]) -> Vec<Row> {
                 (None, Some(_)) => "running".to_owned(),
                 (None, None) => "unresponsive".to_owned(),
             },
-            sees: view.as_ref().map_or_else(unknown, |view| sees(&view.members)),
-            quorum: view.as_ref().map_or_else(unknown, |view| quorum(&view.quorum)),
-            server: view.as_ref().map_or_else(unknown, server),
+            sees: view.as_ref().map_or_else(unknown, |view| describe_members(&view.members)),
+            quorum: view.as_ref().map_or_else(unknown, |view| describe_quorum(&view.quorum)),
+            server: view.as_ref().map_or_else(unknown, describe_server),
         });
     }
     rows
 }
 
-fn sees(members: &api::Members) -> String {
+fn describe_members(members: &api::Members) -> String {
     use MemberStatus::{Alive, Failed, Left, Suspect};
     let counts = [Alive, Suspect, Failed, Left].map(|status| {
         let count = members.members.iter().filter(|member| member.status == status).count();
@@ -166,13 +166,13 @@ fn sees(members: &api::Members) -> String {
     counts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
-fn quorum(quorum: &api::Quorum) -> String {
+fn describe_quorum(quorum: &api::Quorum) -> String {
     let word = if quorum.has_quorum { "yes" } else { "no" };
     format!("{word}, {} of {}", quorum.voters_alive, quorum.voters)
 }
 
 /// Describes the state of an agent's local server, or its bootstrap decision if no server responds.
-fn server(view: &View) -> String {
+fn describe_server(view: &DemoAgentStatus) -> String {
     match &view.myself.driver {
         Some(driver) if driver.answers => {
             let leads = driver.leader.as_ref().is_some_and(|leader| leader.id == Some(view.myself.id));
@@ -189,11 +189,11 @@ fn server(view: &View) -> String {
 }
 
 /// Asks all demo processes to stop, and waits up to the graceful leave timeout. Any that remain are killed on drop.
-async fn stop(nodes: &mut [Node]) {
-    nodes.iter_mut().for_each(Node::ask_to_end);
+async fn stop(nodes: &mut [DemoHost]) {
+    nodes.iter_mut().for_each(DemoHost::terminate);
     let all = async {
         for node in nodes.iter_mut() {
-            node.ended().await;
+            node.wait_for_exit().await;
         }
     };
     // A process that has not ended by then is killed when it is dropped.

@@ -7,12 +7,12 @@ use tokio::sync::mpsc::{Receiver, channel};
 
 /// A reader of single key presses. Restores the terminal's settings when dropped.
 #[derive(Debug)]
-pub(super) struct Keys {
+pub(super) struct KeyPressReader {
     pressed: Receiver<u8>,
-    before: Termios,
+    saved_termios: Termios,
 }
 
-impl Keys {
+impl KeyPressReader {
     /// Starts reading key presses from standard input. Returns `None` if it is not a terminal.
     pub(super) fn listen() -> Option<Self> {
         let stdin = io::stdin();
@@ -28,7 +28,7 @@ impl Keys {
         std::thread::spawn(move || {
             stdin.lock().bytes().map_while(Result::ok).try_for_each(|key| press.blocking_send(key))
         });
-        Some(Self { pressed, before })
+        Some(Self { pressed, saved_termios: before })
     }
 
     /// Waits for the next key press. Never completes once the terminal is closed.
@@ -40,9 +40,9 @@ impl Keys {
     }
 }
 
-impl Drop for Keys {
+impl Drop for KeyPressReader {
     fn drop(&mut self) {
         // If the terminal is gone, there is nothing to restore.
-        tcsetattr(io::stdin(), OptionalActions::Now, &self.before).ok();
+        tcsetattr(io::stdin(), OptionalActions::Now, &self.saved_termios).ok();
     }
 }

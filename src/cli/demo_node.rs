@@ -15,7 +15,7 @@ use tokio::process::{Child, Command};
 
 use super::error::DemoError;
 use crate::{
-    choice::Choice as _,
+    choice::StringEnum as _,
     config::DEFAULT_GOSSIP_PORT,
     servers::{
         Kind,
@@ -25,16 +25,17 @@ use crate::{
 
 /// A kind of server that the demo can run with each agent.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Server {
+pub(super) struct DemoServerKind {
     name: &'static str,
     demo: &'static Demo,
 }
 
-impl ValueEnum for Server {
+impl ValueEnum for DemoServerKind {
     fn value_variants<'a>() -> &'a [Self] {
-        static ALL: LazyLock<Vec<Server>> = LazyLock::new(|| {
-            let server =
-                |kind: &Kind| Some(Server { name: kind.word(), demo: kind.properties().demo.as_ref()? });
+        static ALL: LazyLock<Vec<DemoServerKind>> = LazyLock::new(|| {
+            let server = |kind: &Kind| {
+                Some(DemoServerKind { name: kind.word(), demo: kind.properties().demo.as_ref()? })
+            };
             Kind::ALL.iter().filter_map(server).collect()
         });
         &ALL
@@ -50,13 +51,13 @@ impl ValueEnum for Server {
 
 /// The loopback addresses used by one demo host.
 #[derive(Debug, Clone, Copy)]
-struct Places {
+struct DemoHostAddrs {
     gossip: SocketAddr,
     http: SocketAddr,
     server: DemoAddresses,
 }
 
-impl Places {
+impl DemoHostAddrs {
     /// Picks addresses for `count` hosts. Uses the default ports, offset by 10 per host, if all are free; otherwise
     /// uses ephemeral ports.
     fn find(count: u16) -> io::Result<Vec<Self>> {
@@ -83,12 +84,12 @@ impl Places {
 
 /// A child process of the demo, which is killed on drop.
 #[derive(Debug)]
-struct Process {
+struct DemoProcess {
     child: Child,
     pid: Option<Pid>,
 }
 
-impl Process {
+impl DemoProcess {
     fn start(mut command: Command, log: &Path) -> io::Result<Self> {
         let log = fs::OpenOptions::new().create(true).append(true).open(log)?;
         let foreign = std::env::vars_os().map(|(name, _)| name);
@@ -103,14 +104,14 @@ impl Process {
     }
 
     /// Describes the process's exit code or terminating signal, or returns `None` while it is running.
-    fn end(&mut self) -> Option<String> {
+    fn exit_status(&mut self) -> Option<String> {
         let status = self.child.try_wait().ok()??;
         let code = || format!("exit code {}", status.code().unwrap_or_default());
         Some(status.signal().map_or_else(code, |signal| format!("signal {signal}")))
     }
 
     /// Sends SIGTERM to the process.
-    fn ask_to_end(&self) {
+    fn terminate(&self) {
         // Ignore the error if the process has already exited.
         self.pid.map(|pid| kill_process(pid, Signal::TERM).ok());
     }
@@ -118,29 +119,33 @@ impl Process {
 
 /// A simulated host in the demo: an agent and its optional local server.
 #[derive(Debug)]
-pub(super) struct Node {
+pub(super) struct DemoHost {
     pub(super) name: String,
-    places: Places,
+    addrs: DemoHostAddrs,
     /// The agent's flags, which are reused on every restart.
     flags: Vec<String>,
     dir: PathBuf,
-    server: Option<Server>,
-    agent: Process,
-    beside: Option<Process>,
+    server: Option<DemoServerKind>,
+    agent: DemoProcess,
+    server_process: Option<DemoProcess>,
 }
 
-impl Node {
+impl DemoHost {
     /// Starts `count` hosts, each with its state and logs in a subdirectory of `dir`.
-    pub(super) fn start_all(count: u16, server: Option<Server>, dir: &Path) -> Result<Vec<Self>, DemoError> {
+    pub(super) fn start_all(
+        count: u16,
+        server: Option<DemoServerKind>,
+        dir: &Path,
+    ) -> Result<Vec<Self>, DemoError> {
         let folders = std::env::var_os("PATH").unwrap_or_default();
         if let Some(program) = server.map(|server| server.demo.program)
             && !std::env::split_paths(&folders).any(|folder| folder.join(program).exists())
         {
             return Err(DemoError::NoServer(program));
         }
-        let places = Places::find(count).map_err(DemoError::Ports)?;
+        let places = DemoHostAddrs::find(count).map_err(DemoError::Ports)?;
         let seeds: Vec<_> = places.iter().map(|at| at.gossip.to_string()).collect();
-        let host = |(number, at): (usize, &Places)| {
+        let host = |(number, at): (usize, &DemoHostAddrs)| {
             let name = format!("node-{}", number + 1);
             let mut flags = vec![
                 "--cluster=demo".to_owned(),
@@ -163,57 +168,62 @@ impl Node {
 
     fn start(
         name: String,
-        places: Places,
+        places: DemoHostAddrs,
         flags: Vec<String>,
         dir: &Path,
-        server: Option<Server>,
+        server: Option<DemoServerKind>,
     ) -> Result<Self, DemoError> {
         let dir = dir.join(&name);
         let failed = |error| DemoError::Directory { path: dir.display().to_string(), error };
         fs::create_dir_all(&dir).map_err(failed)?;
         let agent = Self::agent(&flags, &dir)?;
-        let beside = server.map(|server| Self::beside(server, &places, &dir)).transpose()?;
-        Ok(Self { name, places, flags, dir, server, agent, beside })
+        let beside = server.map(|server| Self::server_process(server, &places, &dir)).transpose()?;
+        Ok(Self { name, addrs: places, flags, dir, server, agent, server_process: beside })
     }
 
-    fn agent(flags: &[String], dir: &Path) -> Result<Process, DemoError> {
+    fn agent(flags: &[String], dir: &Path) -> Result<DemoProcess, DemoError> {
         let mut command = Command::new(std::env::current_exe().map_err(DemoError::Start)?);
         command.args(flags).arg("--state-dir").arg(dir.join("agent"));
-        Process::start(command, &dir.join("agent.log")).map_err(DemoError::Start)
+        DemoProcess::start(command, &dir.join("agent.log")).map_err(DemoError::Start)
     }
 
-    fn beside(server: Server, at: &Places, dir: &Path) -> Result<Process, DemoError> {
+    fn server_process(
+        server: DemoServerKind,
+        at: &DemoHostAddrs,
+        dir: &Path,
+    ) -> Result<DemoProcess, DemoError> {
         let mut command = Command::new(std::env::current_exe().map_err(DemoError::Start)?);
         command.args(["exec", "--http", &at.http.to_string(), "--", server.demo.program]);
         command.args((server.demo.arguments)(at.server, &dir.join(server.name)));
-        Process::start(command, &dir.join(format!("{}.log", server.name))).map_err(DemoError::Start)
+        DemoProcess::start(command, &dir.join(format!("{}.log", server.name))).map_err(DemoError::Start)
     }
 
     /// Kills a running host to simulate a power failure, or restarts a stopped host with its existing data.
     pub(super) fn toggle(&mut self) -> Result<(), DemoError> {
-        if self.agent.end().is_none() {
+        if self.agent.exit_status().is_none() {
             for process in self.processes() {
                 process.child.start_kill().ok();
             }
             return Ok(());
         }
         self.agent = Self::agent(&self.flags, &self.dir)?;
-        self.beside = self.server.map(|server| Self::beside(server, &self.places, &self.dir)).transpose()?;
+        self.server_process =
+            self.server.map(|server| Self::server_process(server, &self.addrs, &self.dir)).transpose()?;
         Ok(())
     }
 
-    fn processes(&mut self) -> impl Iterator<Item = &mut Process> {
-        std::iter::once(&mut self.agent).chain(&mut self.beside)
+    fn processes(&mut self) -> impl Iterator<Item = &mut DemoProcess> {
+        std::iter::once(&mut self.agent).chain(&mut self.server_process)
     }
 
     /// Describes how the host's agent exited, or returns `None` while it is running.
-    pub(super) fn end(&mut self) -> Option<String> {
-        self.agent.end()
+    pub(super) fn exit_status(&mut self) -> Option<String> {
+        self.agent.exit_status()
     }
 
     /// Returns the address of the agent's API.
     pub(super) fn http(&self) -> SocketAddr {
-        self.places.http
+        self.addrs.http
     }
 
     /// Returns the agent's process id.
@@ -222,18 +232,18 @@ impl Node {
     }
 
     /// Returns the last line of the agent's log.
-    pub(super) fn last_words(&self) -> String {
+    pub(super) fn last_log_line(&self) -> String {
         let log = fs::read_to_string(self.dir.join("agent.log")).unwrap_or_default();
         log.lines().last().unwrap_or("none").to_owned()
     }
 
     /// Sends SIGTERM to the host's agent and server.
-    pub(super) fn ask_to_end(&mut self) {
-        self.processes().for_each(|process| process.ask_to_end());
+    pub(super) fn terminate(&mut self) {
+        self.processes().for_each(|process| process.terminate());
     }
 
     /// Waits until the host's agent and server have exited.
-    pub(super) async fn ended(&mut self) {
+    pub(super) async fn wait_for_exit(&mut self) {
         for process in self.processes() {
             process.child.wait().await.ok();
         }

@@ -24,7 +24,7 @@ pub(super) struct Row {
 /// The demo's display, which remembers the rows it last drew.
 #[derive(Debug)]
 pub(super) struct Screen {
-    on: Medium,
+    output_kind: DemoOutputKind,
     /// The usage hints shown below the table.
     hints: Vec<String>,
     drawn: BTreeMap<String, Row>,
@@ -32,7 +32,7 @@ pub(super) struct Screen {
 
 /// The kind of output that the demo writes to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Medium {
+pub(super) enum DemoOutputKind {
     /// A terminal, on which rows can be redrawn in place.
     Terminal,
     /// A pipe or a file.
@@ -41,8 +41,8 @@ pub(super) enum Medium {
 
 impl Screen {
     /// Creates a screen that redraws in place on a terminal, and appends lines otherwise.
-    pub(super) fn new(on: Medium, hints: Vec<String>) -> Self {
-        Self { on, hints, drawn: BTreeMap::new() }
+    pub(super) fn new(on: DemoOutputKind, hints: Vec<String>) -> Self {
+        Self { output_kind: on, hints, drawn: BTreeMap::new() }
     }
 
     /// Draws `rows` if they have changed since the last call.
@@ -51,7 +51,7 @@ impl Screen {
         if changed.is_empty() {
             return Ok(());
         }
-        if self.on == Medium::Terminal {
+        if self.output_kind == DemoOutputKind::Terminal {
             if !self.drawn.is_empty() {
                 // Move the cursor up to the previous heading and clear everything below it.
                 write!(out, "\x1b[{}A\x1b[J", rows.len() + 1 + self.hints.len())?;
@@ -96,13 +96,13 @@ mod tests {
         }
     }
 
-    fn screen(on: Medium) -> Screen {
+    fn screen(on: DemoOutputKind) -> Screen {
         Screen::new(on, vec!["q ends all".to_owned()])
     }
 
     #[test]
-    fn a_pipe_gets_a_line_for_each_change() {
-        let (mut screen, mut out) = (screen(Medium::Pipe), Vec::new());
+    fn prints_one_line_per_change_to_pipe() {
+        let (mut screen, mut out) = (screen(DemoOutputKind::Pipe), Vec::new());
         screen.draw(&mut out, &[row("a", "1 alive"), row("b", "1 alive")]).unwrap();
         screen.draw(&mut out, &[row("a", "1 alive"), row("b", "1 alive")]).unwrap();
         screen.draw(&mut out, &[row("a", "2 alive"), row("b", "1 alive")]).unwrap();
@@ -115,8 +115,8 @@ mod tests {
     }
 
     #[test]
-    fn a_terminal_is_redrawn_in_place() {
-        let (mut screen, mut out) = (screen(Medium::Terminal), Vec::new());
+    fn redraws_terminal_in_place() {
+        let (mut screen, mut out) = (screen(DemoOutputKind::Terminal), Vec::new());
         screen.draw(&mut out, &[row("a", "1 alive")]).unwrap();
         screen.draw(&mut out, &[row("a", "2 alive")]).unwrap();
         let text = String::from_utf8(out).unwrap();

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The help text that summarises the provider spec syntax. `providers/README.md` has the details.
-const KEYS: &str = "\
+const SPEC_HELP: &str = "\
 Specs:
   HOST[:PORT],…                       a list of addresses, short for provider=static addrs=…
   provider=dns name=NAME              SRV records of _SERVICE._PROTOCOL.DOMAIN, A and AAAA records of any other name;
@@ -34,7 +34,7 @@ Each error starts with its source: a name server, a file, a variable, STS, a pro
 
 /// The flags of `discover`.
 #[derive(Debug, Args)]
-#[command(after_help = KEYS)]
+#[command(after_help = SPEC_HELP)]
 pub struct DiscoverArgs {
     /// Provider spec (`provider=NAME key=value…`) or list of addresses, as for --retry-join
     spec: String,
@@ -45,7 +45,7 @@ pub struct DiscoverArgs {
 
 /// The JSON output of `discover`.
 #[derive(Serialize)]
-struct Answer {
+struct DiscoverJsonOutput {
     provider: &'static str,
     spec: String,
     addrs: Vec<SocketAddr>,
@@ -57,7 +57,7 @@ struct Answer {
     instances: BTreeMap<SocketAddr, Instance>,
 }
 
-impl Answer {
+impl DiscoverJsonOutput {
     fn json(&self) -> String {
         serde_json::to_string(self).expect("it has text keys only and serialises infallibly")
     }
@@ -89,7 +89,7 @@ fn show(
     let outcome = if seeds.addrs.is_empty() { Outcome::NothingMatched } else { Outcome::Done };
     let as_table = match format {
         Some(Format::Json) => {
-            let answer = Answer {
+            let answer = DiscoverJsonOutput {
                 provider: spec.provider(),
                 spec: spec.to_string(),
                 addrs: seeds.addrs,

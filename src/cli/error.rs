@@ -29,7 +29,7 @@ pub enum CliError {
         /// The path of the key file.
         file: PathBuf,
         /// The problem with the key file.
-        error: KeyFault,
+        error: KeyInstallInputError,
     },
     /// The certificate file or id list given to `bootstrap verify` is unreadable or invalid.
     #[error("{}: {error}", file.display())]
@@ -37,7 +37,7 @@ pub enum CliError {
         /// The path of the input file.
         file: PathBuf,
         /// The problem with the input file.
-        error: ProofFault,
+        error: VerifyInputError,
     },
     /// `man` was given an unknown command.
     #[error("unknown command `{0}`: `chronik-agent --help` lists the commands")]
@@ -52,7 +52,7 @@ pub enum CliError {
 
 /// An error in an input file of `bootstrap verify`.
 #[derive(Debug, thiserror::Error)]
-pub enum ProofFault {
+pub enum VerifyInputError {
     /// The file could not be read.
     #[error("cannot read it: {0}")]
     File(io::Error),
@@ -105,7 +105,7 @@ pub enum DemoError {
 
 /// An error in the key file given to `keys install`. The message never includes the file's content.
 #[derive(Debug, thiserror::Error)]
-pub enum KeyFault {
+pub enum KeyInstallInputError {
     /// The file could not be read.
     #[error(transparent)]
     Io(#[from] io::Error),

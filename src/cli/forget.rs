@@ -3,12 +3,12 @@
 use clap::Args;
 
 use super::{
-    at::At,
+    at::ApiFlags,
     client::Client,
-    consent::is_agreed,
+    consent::ask_confirmation,
     error::CliError,
     output::{Outcome, Output},
-    reach::reach,
+    reach::describe_directive_scope,
 };
 use crate::{api, node::NodeId};
 
@@ -16,7 +16,7 @@ use crate::{api, node::NodeId};
 #[derive(Debug, Args)]
 pub struct ForgetArgs {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// Id or name of the member; if several share the name, all failed or left ones are removed
     #[arg(value_name = "NODE")]
     node: String,
@@ -45,14 +45,14 @@ pub(super) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Out
         output.err,
         "If all voters of a cluster are forgotten, the cluster is retired: a new one can be bootstrapped in its place."
     )?;
-    if !is_agreed(args.yes, output)? {
+    if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
     for (id, name) in found {
         let path = format!("/v1/members/{id}");
-        let answer: api::ForgetAnswer = client.delete(&path).await?;
-        writeln!(output.out, "{name} is forgotten{}", reach(&client).await?)?;
-        if answer.counts {
+        let response: api::ForgetResponse = client.delete(&path).await?;
+        writeln!(output.out, "{name} is forgotten{}", describe_directive_scope(&client).await?)?;
+        if response.counts {
             writeln!(
                 output.err,
                 "It may have voted in the bootstrap, so it is still counted until you declare it permanently \
@@ -66,7 +66,7 @@ pub(super) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Out
 /// Resolves an id or name to the members to forget, each with a display label. The inner error explains an unknown or
 /// ambiguous name.
 async fn find(client: &Client, node: &str) -> Result<Result<Vec<(NodeId, String)>, String>, CliError> {
-    let members: api::Members = client.read_now("/v1/members").await?;
+    let members: api::Members = client.get_json("/v1/members").await?;
     let id = node.parse().ok().map(|id| api::former_id::resolve(&members, id));
     let is_meant = |member: &&api::Member| member.name.as_str() == node || Some(member.id) == id;
     let meant: Vec<&api::Member> = members.members.iter().filter(is_meant).collect();

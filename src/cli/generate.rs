@@ -63,7 +63,7 @@ pub(super) fn man(args: ManArgs, mut program: Command, output: &mut Output<'_>) 
     if name.is_empty() {
         man.render_subcommands_section(output.out)?;
     }
-    sections(&name, output.out)?;
+    write_extra_sections(&name, output.out)?;
     Ok(Outcome::Done)
 }
 
@@ -86,7 +86,7 @@ const VARIABLES: &[(&str, &str)] = &[
 ];
 
 /// Writes the manual sections that clap does not generate: environment, files, exit status and examples.
-fn sections(name: &str, out: &mut dyn io::Write) -> io::Result<()> {
+fn write_extra_sections(name: &str, out: &mut dyn io::Write) -> io::Result<()> {
     let owned = |rows: &[(&str, &str)]| -> Vec<(String, String)> {
         rows.iter().map(|(term, meaning)| ((*term).to_owned(), (*meaning).to_owned())).collect()
     };

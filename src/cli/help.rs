@@ -83,18 +83,18 @@ pub(super) const EXIT_CODES: &[(u8, &str)] = &[
     (64, "invalid usage or configuration: the message names the flag, the value and the fix"),
 ];
 
-const WRITING: &str = "writing to a text cannot fail";
+const WRITE_INFALLIBLE: &str = "writing to a text cannot fail";
 
 /// Returns `program` with its subcommands grouped in the help text and examples appended to each subcommand's help.
-pub(super) fn grouped(mut program: Command) -> Command {
+pub(super) fn with_grouped_help(mut program: Command) -> Command {
     let mut text = String::new();
     for (group, names) in GROUPS {
-        writeln!(text, "\n{group}:").expect(WRITING);
+        writeln!(text, "\n{group}:").expect(WRITE_INFALLIBLE);
         for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
             // List only the first clause. The subcommand's own help shows the rest.
             let about = about.split([';', ':']).next().unwrap_or_default();
-            writeln!(text, "  {:<13} {about}", command.get_name()).expect(WRITING);
+            writeln!(text, "  {:<13} {about}", command.get_name()).expect(WRITE_INFALLIBLE);
         }
     }
     for (name, ..) in EXAMPLES.iter() {
@@ -109,7 +109,7 @@ pub(super) fn grouped(mut program: Command) -> Command {
 fn examples(name: &str) -> String {
     let mut text = "Examples:".to_owned();
     for (_, command, meaning) in EXAMPLES.iter().filter(|(of, ..)| *of == name) {
-        write!(text, "\n  chronik-agent {command}\n      {meaning}").expect(WRITING);
+        write!(text, "\n  chronik-agent {command}\n      {meaning}").expect(WRITE_INFALLIBLE);
     }
     text
 }
@@ -120,7 +120,7 @@ mod tests {
     use crate::cli;
 
     #[test]
-    fn each_command_stands_in_one_group_and_each_example_can_be_typed() {
+    fn every_command_is_in_one_group_and_every_example_parses() {
         let program = cli::program();
         let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         grouped.sort_unstable();

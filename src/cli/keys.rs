@@ -12,40 +12,40 @@ use clap::{Args, Subcommand};
 use zeroize::Zeroizing;
 
 use super::{
-    at::At,
+    at::ApiFlags,
     error::CliError,
     output::{Outcome, Output},
     table,
 };
 use crate::{
-    api::keys::{InstallRequest, KeyIdRequest, KeysAnswer},
+    api::keys::{InstallRequest, KeyIdRequest, KeysResponse},
     private_file,
     wire::Keyring,
 };
 
-pub use super::error::KeyFault;
+pub use super::error::KeyInstallInputError;
 
 /// The flags of `keys`.
 #[derive(Debug, Args)]
 pub struct KeysArgs {
     #[command(subcommand)]
-    what: What,
+    what: KeysSubcommand,
 }
 
 /// The subcommands of `keys`.
 #[derive(Debug, Subcommand)]
-enum What {
+enum KeysSubcommand {
     /// List the ids of every member's keys
     List {
         #[command(flatten)]
-        at: At,
+        at: ApiFlags,
     },
     /// Install a new key on every member
     ///
     /// Members accept gossip encrypted with the new key, but do not encrypt with it until you run `keys use`.
     Install {
         #[command(flatten)]
-        at: At,
+        at: ApiFlags,
         /// File containing the key, as printed by `keygen`, or - for standard input
         #[arg(value_name = "FILE")]
         file: PathBuf,
@@ -55,7 +55,7 @@ enum What {
     /// The key must already be installed on all members.
     Use {
         #[command(flatten)]
-        at: At,
+        at: ApiFlags,
         /// Id of the key, as shown by `keys list`
         #[arg(value_name = "ID")]
         id: String,
@@ -65,7 +65,7 @@ enum What {
     /// Members that have no other key are locked out of the cluster.
     Remove {
         #[command(flatten)]
-        at: At,
+        at: ApiFlags,
         /// Id of the key, as shown by `keys list`
         #[arg(value_name = "ID")]
         id: String,
@@ -74,27 +74,31 @@ enum What {
 
 pub(super) async fn run(args: KeysArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let (at, path, body) = match args.what {
-        What::List { at } => (at, "/v1/keys", None),
-        What::Install { at, file } => {
-            let key = key_in(&file).map_err(|error| CliError::Key { file, error })?;
+        KeysSubcommand::List { at } => (at, "/v1/keys", None),
+        KeysSubcommand::Install { at, file } => {
+            let key = read_single_key(&file).map_err(|error| CliError::Key { file, error })?;
             (at, "/v1/keys/install", Some(Zeroizing::new(json(&InstallRequest { key: key.to_string() }))))
         }
-        What::Use { at, id } => (at, "/v1/keys/use", Some(Zeroizing::new(json(&KeyIdRequest { id })))),
-        What::Remove { at, id } => (at, "/v1/keys/remove", Some(Zeroizing::new(json(&KeyIdRequest { id })))),
+        KeysSubcommand::Use { at, id } => {
+            (at, "/v1/keys/use", Some(Zeroizing::new(json(&KeyIdRequest { id }))))
+        }
+        KeysSubcommand::Remove { at, id } => {
+            (at, "/v1/keys/remove", Some(Zeroizing::new(json(&KeyIdRequest { id }))))
+        }
     };
     let client = at.client()?;
-    let answer = match body {
+    let response = match body {
         None => client.get(path, Duration::ZERO).await?,
         Some(body) => client.post_bytes(path, Bytes::copy_from_slice(&body)).await?,
     };
-    let answer: KeysAnswer = client.read(path, &answer)?;
-    show(&answer, output)?;
-    Ok(if answer.done { Outcome::Done } else { Outcome::Failed })
+    let response: KeysResponse = client.parse(path, &response)?;
+    show(&response, output)?;
+    Ok(if response.done { Outcome::Done } else { Outcome::Failed })
 }
 
-fn show(answer: &KeysAnswer, output: &mut Output<'_>) -> io::Result<()> {
+fn show(response: &KeysResponse, output: &mut Output<'_>) -> io::Result<()> {
     let head = ["NAME", "ADDRESS", "PRIMARY", "INSTALLED", "PROBLEM"].map(str::to_owned).to_vec();
-    let rows = answer.members.iter().map(|member| {
+    let rows = response.members.iter().map(|member| {
         let name = member.name.as_ref().map_or_else(|| member.id.to_string(), ToString::to_string);
         let sends = member.sends.clone().unwrap_or_default();
         let problem = member.error.clone().unwrap_or_default();
@@ -109,7 +113,7 @@ fn json<T: serde::Serialize>(request: &T) -> Vec<u8> {
 }
 
 /// Reads the only key in `file`.
-fn key_in(file: &Path) -> Result<Zeroizing<String>, KeyFault> {
+fn read_single_key(file: &Path) -> Result<Zeroizing<String>, KeyInstallInputError> {
     let bytes = if file == Path::new("-") {
         private_file::read_from(io::stdin().lock(), SECRET_LIMIT)?
     } else {
@@ -119,7 +123,7 @@ fn key_in(file: &Path) -> Result<Zeroizing<String>, KeyFault> {
     let keyring = Keyring::parse(&text)?;
     let count = keyring.ids().count();
     if count > 1 {
-        return Err(KeyFault::Several(count));
+        return Err(KeyInstallInputError::Several(count));
     }
     Ok(keyring.sending().to_text())
 }

@@ -9,15 +9,15 @@ use clap::{
 
 use super::{
     age::age,
-    client::{Answer, Client, with_query},
+    client::{Client, RawApiResponse, with_query},
     error::CliError,
     output::{Format, Outcome, Output},
     sentence, table,
-    view::View,
+    view::WatchFlags,
 };
 use crate::{
     api::{self, VersionedMember, founding::ServerState},
-    choice::Choice,
+    choice::StringEnum,
     membership::{MemberStatus, Reach},
     node::Role,
     shown::shown,
@@ -27,18 +27,18 @@ use crate::{
 #[derive(Debug, Args)]
 pub struct MembersArgs {
     #[command(flatten)]
-    view: View,
+    view: WatchFlags,
     /// Output format [default: a table on a terminal, otherwise one member per line with no header]
     #[arg(long, value_enum)]
-    format: Option<Shape>,
+    format: Option<MembersFormat>,
     /// Template for `--format template`, rendered once per member with the API's field names as variables
     #[arg(long, value_name = "TEXT", required_if_eq("format", "template"))]
     template: Option<String>,
     /// Show only members with this status; repeatable
-    #[arg(long, value_parser = choice::<MemberStatus>())]
+    #[arg(long, value_parser = enum_parser::<MemberStatus>())]
     status: Vec<MemberStatus>,
     /// Show only members with this role; repeatable
-    #[arg(long, value_parser = choice::<Role>())]
+    #[arg(long, value_parser = enum_parser::<Role>())]
     role: Vec<Role>,
     /// Show only members with this tag; repeatable, and all tags must match
     #[arg(long, value_name = "KEY=VALUE")]
@@ -47,7 +47,7 @@ pub struct MembersArgs {
 
 /// The output format of `members`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Shape {
+enum MembersFormat {
     /// The API's JSON response.
     Json,
     /// A human-readable table.
@@ -59,7 +59,7 @@ enum Shape {
 }
 
 /// Returns a clap parser for the values of an enum, which lists each value with its meaning in the help text.
-fn choice<T: Choice + Send + Sync>() -> impl TypedValueParser<Value = T> {
+fn enum_parser<T: StringEnum + Send + Sync>() -> impl TypedValueParser<Value = T> {
     let words = T::ALL.iter().map(|value| PossibleValue::new(value.word()).help(value.meaning()));
     PossibleValuesParser::new(words)
         .map(|word| T::named(&word).expect("the parser passes on possible values only"))
@@ -70,19 +70,19 @@ pub(super) async fn run(args: MembersArgs, output: &mut Output<'_>) -> Result<Ou
     let roles = args.role.iter().map(|role| ("role", role.to_string()));
     let tags = args.tag.into_iter().map(|tag| ("tag", tag));
     let path = with_query("/v1/members", statuses.chain(roles).chain(tags));
-    let format = if args.format == Some(Shape::Json) { Format::Json } else { Format::Table };
-    let show = |client: &Client, answer: &Answer, output: &mut Output<'_>| {
-        let members: api::VersionedMembers = client.read(&path, answer)?;
+    let format = if args.format == Some(MembersFormat::Json) { Format::Json } else { Format::Table };
+    let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
+        let members: api::VersionedMembers = client.parse(&path, response)?;
         let members = &members.members;
         match args.format {
-            Some(Shape::Template) => {
-                let filled = fill(args.template.as_deref().unwrap_or_default(), members);
+            Some(MembersFormat::Template) => {
+                let filled = render_per_member(args.template.as_deref().unwrap_or_default(), members);
                 writeln!(output.out, "{}", filled.map_err(CliError::Template)?.join("\n"))?;
             }
-            Some(Shape::Wide) => table::show(output, &wide(members))?,
-            Some(Shape::Table) => narrow(members, output)?,
-            None if output.terminal => narrow(members, output)?,
-            Some(Shape::Json) | None => {
+            Some(MembersFormat::Wide) => table::show(output, &wide_rows(members))?,
+            Some(MembersFormat::Table) => print_fitted_table(members, output)?,
+            None if output.terminal => print_fitted_table(members, output)?,
+            Some(MembersFormat::Json) | None => {
                 for member in members {
                     let cells: Vec<_> = row(member).iter().map(|cell| shown(cell).into_owned()).collect();
                     writeln!(output.out, "{}", cells.join("\t"))?;
@@ -95,25 +95,25 @@ pub(super) async fn run(args: MembersArgs, output: &mut Output<'_>) -> Result<Ou
 }
 
 /// Prints the member table to fit 80 columns, or with all columns if the terminal is wide enough.
-fn narrow(members: &[VersionedMember], output: &mut Output<'_>) -> io::Result<()> {
+fn print_fitted_table(members: &[VersionedMember], output: &mut Output<'_>) -> io::Result<()> {
     if members.is_empty() {
         return writeln!(output.out, "No member matches.");
     }
     let plain: Vec<_> = members.iter().map(|it| it.member.clone()).collect();
     writeln!(output.out, "{}\n", sentence::members(&plain))?;
-    let wide = wide(members);
+    let wide = wide_rows(members);
     if output.terminal && table::natural_width(&wide) <= usize::from(table::width()) {
         return table::show(output, &wide);
     }
     let mut rows = wide;
-    rows.iter_mut().for_each(|row| _ = row.drain(WIDE_ONLY));
+    rows.iter_mut().for_each(|row| _ = row.drain(WIDE_ONLY_COLUMNS));
     table::show(output, &rows)?;
     writeln!(output.out, "\n* this agent. Ids, endpoints and tags: --format wide")
 }
 
 /// Renders the template once per member. An undefined field is an error, because an empty value could make a script
 /// misbehave.
-fn fill(template: &str, members: &[VersionedMember]) -> Result<Vec<String>, String> {
+fn render_per_member(template: &str, members: &[VersionedMember]) -> Result<Vec<String>, String> {
     let mut environment = minijinja::Environment::new();
     environment.set_undefined_behavior(minijinja::UndefinedBehavior::Strict);
     let wrong = |error: minijinja::Error| format!("--template {template:?}: {error}");
@@ -122,9 +122,9 @@ fn fill(template: &str, members: &[VersionedMember]) -> Result<Vec<String>, Stri
 }
 
 /// The columns that a narrow terminal omits: endpoints, tags and id.
-const WIDE_ONLY: Range<usize> = 7..10;
+const WIDE_ONLY_COLUMNS: Range<usize> = 7..10;
 
-fn wide(members: &[VersionedMember]) -> Vec<Vec<String>> {
+fn wide_rows(members: &[VersionedMember]) -> Vec<Vec<String>> {
     let heading = ["", "NAME", "ADDR", "STATUS", "FOR", "RTT", "ROLE", "ENDPOINTS", "TAGS", "ID", "VERSION"]
         .map(str::to_owned);
     let row = |versioned: &VersionedMember| {
@@ -132,13 +132,25 @@ fn wide(members: &[VersionedMember]) -> Vec<Vec<String>> {
         let member = &versioned.member;
         let mark = if member.myself { "*" } else { "" }.to_owned();
         let rtt = member.rtt_s.map_or_else(|| "-".to_owned(), |rtt| format!("{:.1} ms", rtt * 1e3));
-        vec![mark, name, addr, status(member), age(member.since), rtt, role, endpoints, tags, id, version]
+        vec![
+            mark,
+            name,
+            addr,
+            format_status(member),
+            age(member.since),
+            rtt,
+            role,
+            endpoints,
+            tags,
+            id,
+            version,
+        ]
     };
     std::iter::once(heading.to_vec()).chain(members.iter().map(row)).collect()
 }
 
 /// Formats a member's status followed by any problems, such as `alive, degraded`.
-fn status(member: &api::Member) -> String {
+fn format_status(member: &api::Member) -> String {
     let is_active = matches!(member.status, MemberStatus::Alive | MemberStatus::Suspect);
     let troubles = [
         (member.degraded, ", degraded"),
@@ -160,14 +172,14 @@ fn row(VersionedMember { member, version }: &VersionedMember) -> [String; 9] {
         member.status.to_string(),
         member.role.to_string(),
         format!("{:.0}", member.since.0),
-        list(endpoints),
-        list(tags),
+        join_or_dash(endpoints),
+        join_or_dash(tags),
         member.id.to_string(),
         version.clone().unwrap_or_else(|| "-".to_owned()),
     ]
 }
 
-fn list(items: impl Iterator<Item = String>) -> String {
+fn join_or_dash(items: impl Iterator<Item = String>) -> String {
     let items: Vec<String> = items.collect();
     if items.is_empty() { "-".to_owned() } else { items.join(",") }
 }

@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::{
     age::{self, ago},
-    at::At,
+    at::ApiFlags,
     error::CliError,
     output::{Outcome, Output},
     view,
@@ -22,7 +22,7 @@ const PATH: &str = "/v1/notices";
 #[derive(Debug, Args)]
 pub struct MonitorArgs {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// First show past events from this period, such as 10m, if the agent still has them [default: new events only]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     since: Option<Duration>,
@@ -30,14 +30,14 @@ pub struct MonitorArgs {
 
 pub(super) async fn run(args: &MonitorArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
-    let mut answer = client.get(PATH, Duration::ZERO).await?;
+    let mut response = client.get(PATH, Duration::ZERO).await?;
     let mut last = match args.since {
         Some(_) => 0,
-        None => client.read::<Notices>(PATH, &answer)?.index,
+        None => client.parse::<Notices>(PATH, &response)?.index,
     };
     let mut since = args.since;
     loop {
-        let Notices { index, notices } = client.read(PATH, &answer)?;
+        let Notices { index, notices } = client.parse(PATH, &response)?;
         // A restarted agent numbers its events from 1 again.
         last = if index < last { 0 } else { last };
         let is_old = |notice: &Notice| since.is_some_and(|since| age::since(notice.at) > since);
@@ -53,6 +53,6 @@ pub(super) async fn run(args: &MonitorArgs, output: &mut Output<'_>) -> Result<O
         }
         (last, since) = (index, None);
         output.out.flush()?;
-        answer = view::next(&client, PATH, &answer, output).await?;
+        response = view::next_response(&client, PATH, &response, output).await?;
     }
 }

@@ -6,16 +6,16 @@ use std::collections::BTreeSet;
 use clap::Args;
 
 use super::{
-    at::At,
+    at::ApiFlags,
     client::Client,
-    consent::is_agreed,
+    consent::ask_confirmation,
     error::CliError,
     output::{Outcome, Output},
 };
 use crate::{
     api::{
         self,
-        founding::{Bootstrap, OverrideAnswer, OverrideRequest},
+        founding::{Bootstrap, OverrideRequest, OverrideResponse},
     },
     bootstrap::ClusterId,
     node::NodeId,
@@ -25,7 +25,7 @@ use crate::{
 #[derive(Debug, Args)]
 pub(super) struct OverrideArgs {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// Node ids of the founders, as listed by `members`
     #[arg(long, required = true, value_delimiter = ',', value_name = "ID,…")]
     founders: Vec<NodeId>,
@@ -39,14 +39,14 @@ pub(super) struct OverrideArgs {
 
 pub(super) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
-    let members: api::Members = client.read_now("/v1/members").await?;
+    let members: api::Members = client.get_json("/v1/members").await?;
     let name = |id: &NodeId| {
         let member =
             members.members.iter().find(|member| member.id == api::former_id::resolve(&members, *id));
         member.map_or_else(|| format!("{id} (unknown)"), |member| format!("{} ({id})", member.name))
     };
     let founders: Vec<String> = args.founders.iter().map(name).collect();
-    let ends = ended(&client.known().await?, &[]);
+    let ends = describe_replaced_clusters(&client.peek_bootstrap().await?, &[]);
     writeln!(
         output.err,
         "This bootstraps a new cluster{ends}: its founders are {}. It takes effect once each of them has accepted \
@@ -54,33 +54,33 @@ pub(super) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
          is emptied.",
         founders.join(", ")
     )?;
-    if !is_agreed(args.yes, output)? {
+    if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
-    let answer = say_override(&client, &args).await?;
-    let news: Vec<ClusterId> = answer.missing.iter().flat_map(|missing| missing.knows.clone()).collect();
+    let response = send_override(&client, &args).await?;
+    let news: Vec<ClusterId> = response.missing.iter().flat_map(|missing| missing.knows.clone()).collect();
     if news.is_empty() {
-        return end_override(&answer, output);
+        return report_override_result(&response, output);
     }
-    tell_missing(&answer, output)?;
+    print_missing_founders(&response, output)?;
     writeln!(
         output.err,
         "Repeating the override also retires the clusters that these founders know: it bootstraps a new cluster{}.",
-        ended(&client.known().await?, &news)
+        describe_replaced_clusters(&client.peek_bootstrap().await?, &news)
     )?;
     if args.yes {
         writeln!(output.err, "to confirm, run the same command again")?;
         return Ok(Outcome::Failed);
     }
-    if !is_agreed(false, output)? {
+    if !ask_confirmation(false, output)? {
         return Ok(Outcome::Failed);
     }
-    end_override(&say_override(&client, &args).await?, output)
+    report_override_result(&send_override(&client, &args).await?, output)
 }
 
 /// Returns a phrase that lists the clusters an override replaces: those known to this agent, and those that founders
 /// reported in `news`.
-fn ended(known: &Bootstrap, news: &[ClusterId]) -> String {
+fn describe_replaced_clusters(known: &Bootstrap, news: &[ClusterId]) -> String {
     let overrides = known.words.overrides.iter().map(|offer| offer.cluster_id);
     let clusters = known.cluster_id.into_iter().chain(known.clusters.iter().flatten().copied());
     let all: BTreeSet<ClusterId> = clusters.chain(overrides).chain(news.iter().copied()).collect();
@@ -91,28 +91,28 @@ fn ended(known: &Bootstrap, news: &[ClusterId]) -> String {
     format!(" in place of cluster {}", all.join(" and of "))
 }
 
-async fn say_override(client: &Client, args: &OverrideArgs) -> Result<OverrideAnswer, CliError> {
+async fn send_override(client: &Client, args: &OverrideArgs) -> Result<OverrideResponse, CliError> {
     let founders = args.founders.iter().map(ToString::to_string).collect();
     let request = OverrideRequest { founders, i_will_lose_data: args.i_will_lose_data };
     Ok(client.post("/v1/bootstrap/override", &request).await?)
 }
 
-fn tell_missing(answer: &OverrideAnswer, output: &mut Output<'_>) -> Result<(), CliError> {
-    for missing in &answer.missing {
+fn print_missing_founders(response: &OverrideResponse, output: &mut Output<'_>) -> Result<(), CliError> {
+    for missing in &response.missing {
         let why = missing.why.as_deref().unwrap_or("has not answered");
         writeln!(output.err, "{} {why}", missing.name)?;
     }
     Ok(())
 }
 
-fn end_override(answer: &OverrideAnswer, output: &mut Output<'_>) -> Result<Outcome, CliError> {
-    if answer.complete {
-        writeln!(output.out, "cluster {} will be bootstrapped", answer.cluster_id)?;
+fn report_override_result(response: &OverrideResponse, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    if response.complete {
+        writeln!(output.out, "cluster {} will be bootstrapped", response.cluster_id)?;
         return Ok(Outcome::Done);
     }
-    tell_missing(answer, output)?;
-    let id = answer.cluster_id;
-    if answer.missing.iter().all(|missing| missing.unsaid) {
+    print_missing_founders(response, output)?;
+    let id = response.cluster_id;
+    if response.missing.iter().all(|missing| missing.unsaid) {
         writeln!(
             output.out,
             "cluster {id} will be bootstrapped once the same command has been run on those nodes \
@@ -125,6 +125,6 @@ fn end_override(answer: &OverrideAnswer, output: &mut Output<'_>) -> Result<Outc
         "cluster {id} will be bootstrapped once these founders accept it too; until then, the others wait: check \
          these founders, or cancel the override with `chronik-agent bootstrap reset --cluster {id}`"
     )?;
-    let is_refused = answer.missing.iter().any(|missing| missing.why.is_some());
+    let is_refused = response.missing.iter().any(|missing| missing.why.is_some());
     Ok(if is_refused { Outcome::Failed } else { Outcome::TimedOut })
 }

@@ -2,8 +2,8 @@
 
 use crate::{
     advertise::{AdvertiseError, Advertised},
-    bootstrap::{Admission, SeedGate},
-    choice::Choice as _,
+    bootstrap::{BootstrapPolicy, SeedGate},
+    choice::StringEnum as _,
     config::Config,
     key_file,
 };
@@ -29,7 +29,7 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
         ("state", config.state_dir.display().to_string()),
         ("encryption", encryption(config)),
         ("profile", config.profile.word().to_owned()),
-        ("bootstrap", founding(config)),
+        ("bootstrap", describe_bootstrap(config)),
         ("endpoints", list(config.endpoints.iter().map(ToString::to_string).collect())),
         ("tags", list(tags.collect())),
     ];
@@ -78,7 +78,7 @@ fn encryption(config: &Config) -> String {
 }
 
 /// Describes when, and with which servers, this agent would bootstrap a cluster.
-fn founding(config: &Config) -> String {
+fn describe_bootstrap(config: &Config) -> String {
     let gate = match config.seed_gate {
         SeedGate::Patient => "",
         SeedGate::Strict => ", and every seed has answered",
@@ -86,13 +86,13 @@ fn founding(config: &Config) -> String {
     let whatever = |expect| format!(", regardless of --bootstrap-expect {expect}");
     let overruled = config.bootstrap_expect.map(whatever).unwrap_or_default();
     match (config.admission, &config.founders, config.bootstrap_expect) {
-        (Admission::Only(id), ..) => format!("never: joins cluster {id} or none{overruled}"),
-        (Admission::JoinOnly, ..) => format!("never: joins a cluster that others bootstrap{overruled}"),
-        (Admission::Found, Some(founders), _) => {
+        (BootstrapPolicy::Only(id), ..) => format!("never: joins cluster {id} or none{overruled}"),
+        (BootstrapPolicy::JoinOnly, ..) => format!("never: joins a cluster that others bootstrap{overruled}"),
+        (BootstrapPolicy::Found, Some(founders), _) => {
             let ids: Vec<String> = founders.ids().iter().map(ToString::to_string).collect();
             format!("once these servers are present{gate}: {}", ids.join(", "))
         }
-        (Admission::Found, None, Some(expect)) => format!("once {expect} servers are present{gate}"),
-        (Admission::Found, None, None) => "never: --bootstrap-expect is not set".to_owned(),
+        (BootstrapPolicy::Found, None, Some(expect)) => format!("once {expect} servers are present{gate}"),
+        (BootstrapPolicy::Found, None, None) => "never: --bootstrap-expect is not set".to_owned(),
     }
 }

@@ -5,12 +5,12 @@ use crate::{api, membership::MemberStatus};
 
 /// Returns a phrase that says on which nodes an operator directive applies. Without a gossip encryption key, an
 /// attacker could forge directives, so each must be repeated on every other node; the phrase then lists those nodes.
-pub(super) async fn reach(client: &Client) -> Result<String, CliError> {
-    let info: api::Info = client.read_now("/v1/info").await?;
+pub(super) async fn describe_directive_scope(client: &Client) -> Result<String, CliError> {
+    let info: api::Info = client.get_json("/v1/info").await?;
     if info.encryption.enabled {
         return Ok(" on every node".to_owned());
     }
-    let members: api::Members = client.read_now("/v1/members").await?;
+    let members: api::Members = client.get_json("/v1/members").await?;
     let others = members.members.iter().filter(|member| {
         !member.myself && matches!(member.status, MemberStatus::Alive | MemberStatus::Suspect)
     });

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::{
-    at::At,
+    at::ApiFlags,
     error::CliError,
     output::{Format, Outcome, Output},
     table,
@@ -16,13 +16,13 @@ use crate::{
 };
 
 /// The maximum number of agents in the connectivity matrix. With more agents, only the problems are printed.
-const MOST: usize = 8;
+const MAX_MATRIX_AGENTS: usize = 8;
 
 /// The flags of `reachability`.
 #[derive(Debug, Args)]
 pub struct ReachabilityArgs {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
     format: Format,
@@ -30,24 +30,24 @@ pub struct ReachabilityArgs {
 
 pub(super) async fn run(args: &ReachabilityArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let (client, path) = (args.at.client()?, "/v1/reachability");
-    let answer = client.get(path, Duration::ZERO).await?;
-    let Reachability { from, left_out } = client.read(path, &answer)?;
-    let troubles = troubles(&from);
-    let outcome = if troubles.is_empty() { Outcome::Done } else { Outcome::Failed };
+    let response = client.get(path, Duration::ZERO).await?;
+    let Reachability { from, left_out } = client.parse(path, &response)?;
+    let problems = describe_problems(&from);
+    let outcome = if problems.is_empty() { Outcome::Done } else { Outcome::Failed };
     if args.format == Format::Json {
-        output.out.write_all(&answer.body)?;
+        output.out.write_all(&response.body)?;
         return Ok(outcome);
     }
-    if troubles.is_empty() {
+    if problems.is_empty() {
         writeln!(output.out, "All {} agents can reach each other over UDP and TCP.", from.len())?;
     }
-    for trouble in troubles {
-        writeln!(output.out, "{trouble}")?;
+    for problem in problems {
+        writeln!(output.out, "{problem}")?;
     }
     if left_out > 0 {
         writeln!(output.out, "{left_out} more agents were not queried.")?;
     }
-    if from.len() <= MOST {
+    if from.len() <= MAX_MATRIX_AGENTS {
         let heading =
             ["FROM \\ TO".to_owned()].into_iter().chain(from.iter().map(|from| from.name.to_string()));
         let row = |row: &Origin| {
@@ -78,17 +78,17 @@ fn cell(from: &Origin, to: &Origin) -> String {
 }
 
 /// Returns one sentence for each connectivity problem.
-fn troubles(agents: &[Origin]) -> Vec<String> {
-    let mut troubles = Vec::new();
+fn describe_problems(agents: &[Origin]) -> Vec<String> {
+    let mut problems = Vec::new();
     for from in agents {
         if !from.answers {
-            troubles.push(format!("{} does not respond over TCP.", from.name));
+            problems.push(format!("{} does not respond over TCP.", from.name));
             continue;
         }
         for to in agents.iter().filter(|to| to.id != from.id) {
             let way = from.to.iter().find(|way| way.id == to.id);
             let (name, other) = (&from.name, &to.name);
-            troubles.extend(match way.map(|way| way.by) {
+            problems.extend(match way.map(|way| way.by) {
                 Some(Some(Transport::Tcp)) => Some(format!(
                     "{name} reaches {other} only over TCP: open the port for UDP in both directions."
                 )),
@@ -103,12 +103,12 @@ fn troubles(agents: &[Origin]) -> Vec<String> {
             if let Some(bytes) =
                 bytes.filter(|bytes| usize::try_from(*bytes).is_ok_and(|bytes| bytes < MAX_DATAGRAM))
             {
-                troubles.push(format!(
+                problems.push(format!(
                     "{name} can send {other} datagrams of {bytes} bytes, but gossip needs up \
                      to {MAX_DATAGRAM}: raise the MTU on that path."
                 ));
             }
         }
     }
-    troubles
+    problems
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use super::{
-    at::At,
+    at::ApiFlags,
     client::{ClientError, with_query},
     error::CliError,
     output::{Outcome, Output},
@@ -16,7 +16,7 @@ use crate::api::rtt::{Rtt, RttBasis};
 #[derive(Debug, Args)]
 pub struct RttArgs {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// Name or id of the first member
     #[arg(value_name = "A")]
     one: String,
@@ -25,12 +25,12 @@ pub struct RttArgs {
     other: Option<String>,
     /// Output format
     #[arg(long, value_enum, default_value = "text")]
-    format: Shape,
+    format: RttFormat,
 }
 
 /// The output format of `rtt`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Shape {
+enum RttFormat {
     /// The API's JSON response.
     Json,
     /// One human-readable line.
@@ -44,16 +44,16 @@ pub(super) async fn run(args: RttArgs, output: &mut Output<'_>) -> Result<Outcom
         None => vec![("to", args.one)],
     };
     let path = with_query("/v1/rtt", pairs);
-    let answer = match client.get(&path, Duration::ZERO).await {
+    let response = match client.get(&path, Duration::ZERO).await {
         Err(ClientError::Refused { status: 404, detail, .. }) => {
             writeln!(output.err, "{detail}")?;
             return Ok(Outcome::NothingMatched);
         }
-        answer => answer?,
+        response => response?,
     };
-    let rtt: Rtt = client.read(&path, &answer)?;
-    if args.format == Shape::Json {
-        output.out.write_all(&answer.body)?;
+    let rtt: Rtt = client.parse(&path, &response)?;
+    if args.format == RttFormat::Json {
+        output.out.write_all(&response.body)?;
     }
     let (from, to) = (&rtt.from.name, &rtt.to.name);
     let (Some(seconds), Some(basis)) = (rtt.rtt_s, rtt.basis) else {
@@ -64,7 +64,7 @@ pub(super) async fn run(args: RttArgs, output: &mut Output<'_>) -> Result<Outcom
         )?;
         return Ok(Outcome::NothingMatched);
     };
-    if args.format == Shape::Text {
+    if args.format == RttFormat::Text {
         let ms = seconds * 1e3;
         match basis {
             RttBasis::Measured => writeln!(output.out, "{from} <-> {to}: {ms:.3} ms, measured")?,

@@ -3,7 +3,7 @@
 use super::age::{age, ago};
 use crate::{
     api::{
-        Member, Missing, Quorum,
+        Member, Quorum, UnavailableVoter,
         founding::{Bootstrap, DecisionName},
     },
     membership::MemberStatus,
@@ -21,7 +21,7 @@ pub(super) fn quorum(quorum: &Quorum) -> String {
         (1, voters) => format!("1 of {voters} voters is alive, and {required} are needed"),
         (alive, voters) => format!("{alive} of {voters} voters are alive, and {required} are needed"),
     };
-    let gone = missing.iter().map(|missing| format!("{} {}", missing.name, state(missing)));
+    let gone = missing.iter().map(|missing| format!("{} {}", missing.name, describe_missing_voter(missing)));
     let gone = gone.collect::<Vec<_>>().join(", ");
     let gone = if gone.is_empty() { gone } else { format!(" {gone}.") };
     match quorum.status {
@@ -36,7 +36,7 @@ pub(super) fn quorum(quorum: &Quorum) -> String {
         QuorumStatus::Lost => {
             let hosts: Vec<&str> = missing.iter().map(|missing| missing.name.as_str()).collect();
             let hosts = hosts.join(", ");
-            let has_agent = |missing: &Missing| missing.status.is_some_and(|status| status.is_active());
+            let has_agent = |missing: &UnavailableVoter| missing.status.is_some_and(|status| status.is_active());
             let remedy = if missing.iter().all(has_agent) {
                 format!("Start the server on {hosts}, or restart it if it is already running.")
             } else {
@@ -60,7 +60,7 @@ pub(super) fn quorum(quorum: &Quorum) -> String {
 }
 
 /// Describes a missing voter's status and how long it has been missing.
-fn state(missing: &Missing) -> String {
+fn describe_missing_voter(missing: &UnavailableVoter) -> String {
     match (missing.status, missing.since) {
         (None, _) => "was not seen since this agent started".to_owned(),
         (Some(status), None) => status.to_string(),
@@ -75,7 +75,7 @@ fn state(missing: &Missing) -> String {
 pub(super) fn members(members: &[Member]) -> String {
     let with = |status: MemberStatus| members.iter().filter(move |member| member.status == status);
     let alive = with(MemberStatus::Alive).count();
-    let mut sentence = match (alive, members.len()) {
+    let mut message = match (alive, members.len()) {
         (1, 1) => "The only member is alive".to_owned(),
         (alive, all) if alive == all => format!("All {all} members are alive"),
         (alive, all) => format!("{alive} of {all} members are alive"),
@@ -87,17 +87,17 @@ pub(super) fn members(members: &[Member]) -> String {
         gone.truncate(3);
         if !gone.is_empty() {
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            sentence += &format!("; {word}: {}{more}", gone.join(", "));
+            message += &format!("; {word}: {}{more}", gone.join(", "));
         }
     }
-    sentence + "."
+    message + "."
 }
 
 /// Summarises the bootstrap decision and what to do next.
 pub(super) fn bootstrap(answer: &Bootstrap) -> String {
     let cluster = answer.cluster_id.map_or_else(String::new, |id| format!(" {id}"));
     let voters = answer.voters.as_ref().map_or(0, Vec::len);
-    let sentence = match answer.decision {
+    let message = match answer.decision {
         DecisionName::Wait => format!("The server must wait: {}.", answer.why()),
         DecisionName::Conflict => format!("Nothing is decided: {}.", answer.why()),
         DecisionName::Bootstrap => {
@@ -119,10 +119,10 @@ pub(super) fn bootstrap(answer: &Bootstrap) -> String {
         }
     };
     if answer.reasons.is_empty() || matches!(answer.decision, DecisionName::Wait | DecisionName::Conflict) {
-        return sentence;
+        return message;
     }
     // If the decision lets the server start, any reasons are problems that need attention.
-    format!("{sentence} Needs attention: {}.", answer.why())
+    format!("{message} Needs attention: {}.", answer.why())
 }
 
 #[cfg(test)]
@@ -131,8 +131,8 @@ mod tests {
     use crate::{api::Time, quorum::Basis};
 
     #[test]
-    fn a_quorum_is_told_in_a_sentence_that_ends_with_the_remedy() {
-        let missing = |name: &str| Missing {
+    fn quorum_summary_ends_with_suggested_fix() {
+        let missing = |name: &str| UnavailableVoter {
             id: None,
             name: name.to_owned(),
             status: Some(MemberStatus::Left),
@@ -158,11 +158,14 @@ mod tests {
              `systemctl start chronik-agent` on n2, n3, and start the server there."
         );
         let since = Some(Time("2026-01-01T00:00:00Z".parse().unwrap()));
-        let silent = Missing { status: Some(MemberStatus::Alive), since, ..missing("n2") };
+        let silent = UnavailableVoter { status: Some(MemberStatus::Alive), since, ..missing("n2") };
         let lost = Quorum { missing: vec![silent], ..lost };
-        let said = quorum(&lost);
-        assert!(said.contains(" n2 has been unresponsive for "), "{said}");
-        assert!(said.ends_with(" Start the server on n2, or restart it if it is already running."), "{said}");
+        let message = quorum(&lost);
+        assert!(message.contains(" n2 has been unresponsive for "), "{message}");
+        assert!(
+            message.ends_with(" Start the server on n2, or restart it if it is already running."),
+            "{message}"
+        );
         let back = Quorum { status: QuorumStatus::Quorate, voters_alive: 3, missing: vec![], ..lost };
         assert_eq!(quorum(&back), "There is a quorum: all 3 voters are alive, and 2 are needed.");
     }

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 
 use super::{
-    at::At,
+    at::ApiFlags,
     error::CliError,
     output::{Format, Outcome, Output},
     table,
 };
 use crate::{
-    api::configuration::{Changed, Configuration, SetRequest},
+    api::configuration::{ConfigChangeResponse, Configuration, SetRequest},
     node::TagKey,
 };
 
@@ -20,16 +20,16 @@ use crate::{
 #[derive(Debug, Args)]
 pub struct ConfigArgs {
     #[command(subcommand)]
-    act: Act,
+    act: ConfigSubcommand,
 }
 
 /// The subcommands of `config`.
 #[derive(Debug, Subcommand)]
-enum Act {
+enum ConfigSubcommand {
     /// Show each setting, its source and any change that needs a restart
     Show {
         #[command(flatten)]
-        at: At,
+        at: ApiFlags,
         /// Output format
         #[arg(long, value_enum, default_value = "table")]
         format: Format,
@@ -39,12 +39,12 @@ enum Act {
     /// Prints what has changed. If the file is invalid, nothing changes and the command exits with code 1.
     Reload {
         #[command(flatten)]
-        at: At,
+        at: ApiFlags,
     },
     /// Change the log level until the agent restarts
     Set {
         #[command(flatten)]
-        at: At,
+        at: ApiFlags,
         /// Log level, filter such as `info,chronik_agent::gossip=debug`, or `configured` to restore the configured
         /// level
         #[arg(long, value_name = "LEVEL")]
@@ -56,50 +56,50 @@ enum Act {
 #[derive(Debug, Args)]
 pub struct TagsArgs {
     #[command(subcommand)]
-    act: TagsAct,
+    act: TagsSubcommand,
 }
 
 /// The subcommands of `tags`.
 #[derive(Debug, Subcommand)]
-enum TagsAct {
+enum TagsSubcommand {
     /// Set tags on the agent until it restarts
     ///
     /// Tags are visible to all members.
     Set {
         #[command(flatten)]
-        at: At,
+        at: ApiFlags,
         /// Tags to set
-        #[arg(required = true, value_name = "KEY=VALUE", value_parser = tag)]
+        #[arg(required = true, value_name = "KEY=VALUE", value_parser = parse_tag)]
         tags: Vec<(TagKey, String)>,
     },
     /// Remove tags from the agent
     Unset {
         #[command(flatten)]
-        at: At,
+        at: ApiFlags,
         /// Keys of the tags to remove
-        #[arg(required = true, value_name = "KEY", value_parser = key)]
+        #[arg(required = true, value_name = "KEY", value_parser = parse_tag_key)]
         tags: Vec<TagKey>,
     },
 }
 
-fn tag(text: &str) -> Result<(TagKey, String), String> {
+fn parse_tag(text: &str) -> Result<(TagKey, String), String> {
     let (key, value) = text.split_once('=').ok_or("write KEY=VALUE, such as zone=a")?;
-    Ok((self::key(key)?, value.to_owned()))
+    Ok((parse_tag_key(key)?, value.to_owned()))
 }
 
-fn key(text: &str) -> Result<TagKey, String> {
+fn parse_tag_key(text: &str) -> Result<TagKey, String> {
     text.parse().map_err(|error| format!("{error}"))
 }
 
 pub(super) async fn config(args: ConfigArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     match args.act {
-        Act::Show { at, format } => show(&at, format, output).await,
-        Act::Reload { at } => {
+        ConfigSubcommand::Show { at, format } => show(&at, format, output).await,
+        ConfigSubcommand::Reload { at } => {
             let (client, path) = (at.client()?, "/v1/config/reload");
-            let answer = client.post_bytes(path, Bytes::new()).await?;
-            say(&client.read(path, &answer)?, output)
+            let response = client.post_bytes(path, Bytes::new()).await?;
+            print_changes(&client.parse(path, &response)?, output)
         }
-        Act::Set { at, log_level } => {
+        ConfigSubcommand::Set { at, log_level } => {
             set(&at, &SetRequest { log_level: Some(log_level), ..SetRequest::default() }, output).await
         }
     }
@@ -107,17 +107,19 @@ pub(super) async fn config(args: ConfigArgs, output: &mut Output<'_>) -> Result<
 
 pub(super) async fn tags(args: TagsArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let (at, tags): (_, BTreeMap<_, _>) = match args.act {
-        TagsAct::Set { at, tags } => (at, tags.into_iter().map(|(key, value)| (key, Some(value))).collect()),
-        TagsAct::Unset { at, tags } => (at, tags.into_iter().map(|key| (key, None)).collect()),
+        TagsSubcommand::Set { at, tags } => {
+            (at, tags.into_iter().map(|(key, value)| (key, Some(value))).collect())
+        }
+        TagsSubcommand::Unset { at, tags } => (at, tags.into_iter().map(|key| (key, None)).collect()),
     };
     set(&at, &SetRequest { tags, ..SetRequest::default() }, output).await
 }
 
-async fn set(at: &At, request: &SetRequest, output: &mut Output<'_>) -> Result<Outcome, CliError> {
-    say(&at.client()?.post("/v1/config/set", request).await?, output)
+async fn set(at: &ApiFlags, request: &SetRequest, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    print_changes(&at.client()?.post("/v1/config/set", request).await?, output)
 }
 
-fn say(changed: &Changed, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+fn print_changes(changed: &ConfigChangeResponse, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     for change in &changed.changes {
         writeln!(output.out, "{}", change.text)?;
     }
@@ -127,14 +129,14 @@ fn say(changed: &Changed, output: &mut Output<'_>) -> Result<Outcome, CliError> 
     Ok(Outcome::Done)
 }
 
-async fn show(at: &At, format: Format, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+async fn show(at: &ApiFlags, format: Format, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let (client, path) = (at.client()?, "/v1/config");
-    let answer = client.get(path, Duration::ZERO).await?;
+    let response = client.get(path, Duration::ZERO).await?;
     if format == Format::Json {
-        output.out.write_all(&answer.body)?;
+        output.out.write_all(&response.body)?;
         return Ok(Outcome::Done);
     }
-    let Configuration { settings, .. } = client.read(path, &answer)?;
+    let Configuration { settings, .. } = client.parse(path, &response)?;
     let shown = |values: &[String]| if values.is_empty() { "-".to_owned() } else { values.join(", ") };
     let mut rows = vec![["FLAG", "VALUE", "FROM"].map(str::to_owned).to_vec()];
     for setting in settings {

@@ -3,11 +3,11 @@
 use clap::Args;
 
 use super::{
-    client::{Answer, Client},
+    client::{Client, RawApiResponse},
     error::CliError,
     output::{Format, Outcome, Output},
     sentence, table,
-    view::View,
+    view::WatchFlags,
 };
 use crate::api;
 
@@ -15,15 +15,15 @@ use crate::api;
 #[derive(Debug, Args)]
 pub struct ShowArgs {
     #[command(flatten)]
-    view: View,
+    view: WatchFlags,
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
     format: Format,
 }
 
 pub(super) async fn run(args: &ShowArgs, path: &str, output: &mut Output<'_>) -> Result<Outcome, CliError> {
-    let show = |client: &Client, answer: &Answer, output: &mut Output<'_>| {
-        table::outline(output, &client.read(path, answer)?)?;
+    let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
+        table::show_fields(output, &client.parse(path, response)?)?;
         Ok(Outcome::Done)
     };
     args.view.run(path, args.format, output, show).await
@@ -32,10 +32,10 @@ pub(super) async fn run(args: &ShowArgs, path: &str, output: &mut Output<'_>) ->
 /// Prints a quorum summary followed by the details. The exit code shows whether there is a quorum.
 pub(super) async fn quorum(args: &ShowArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let path = "/v1/quorum";
-    let show = |client: &Client, answer: &Answer, output: &mut Output<'_>| {
-        let quorum: api::Quorum = client.read(path, answer)?;
+    let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
+        let quorum: api::Quorum = client.parse(path, response)?;
         writeln!(output.out, "{}\n", sentence::quorum(&quorum))?;
-        table::outline(output, &client.read(path, answer)?)?;
+        table::show_fields(output, &client.parse(path, response)?)?;
         Ok(if quorum.has_quorum { Outcome::Done } else { Outcome::NothingMatched })
     };
     args.view.run(path, args.format, output, show).await

@@ -6,11 +6,11 @@ use clap::Args;
 
 use super::{
     age::age,
-    client::{Answer, Client, ClientError},
+    client::{Client, ClientError, RawApiResponse},
     error::CliError,
     output::{Completion, Format, Outcome, Output},
     table,
-    view::View,
+    view::WatchFlags,
 };
 use crate::{
     api::status::{ClusterStatus, Health, ProviderStatus, ServerStatus, VoterStatus},
@@ -26,7 +26,7 @@ const PATH: &str = "/v1/status";
 #[derive(Debug, Args)]
 pub(super) struct StatusArgs {
     #[command(flatten)]
-    view: View,
+    view: WatchFlags,
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
     format: Format,
@@ -34,8 +34,8 @@ pub(super) struct StatusArgs {
 
 pub(super) async fn run(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion, CliError> {
     let degraded = Cell::new(false);
-    let show = |client: &Client, answer: &Answer, output: &mut Output<'_>| {
-        let status: ClusterStatus = client.read(PATH, answer)?;
+    let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
+        let status: ClusterStatus = client.parse(PATH, response)?;
         print(&status, output)?;
         degraded.set(status.health == Health::Degraded);
         Ok(match status.health {

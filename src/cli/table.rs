@@ -9,30 +9,30 @@ use super::{age::ago, output::Output};
 use crate::{api::Time, shown::shown};
 
 /// The width assumed if the terminal does not report one.
-const USUAL_WIDTH: u16 = 80;
+const DEFAULT_WIDTH: u16 = 80;
 
 /// Writes rows with aligned columns, separated by two spaces.
 pub(super) fn write(out: &mut dyn Write, rows: &[Vec<String>]) -> io::Result<()> {
-    writeln!(out, "{}", aligned(rows, None))
+    writeln!(out, "{}", format_aligned(rows, None))
 }
 
 /// Writes rows with aligned columns to standard output, wrapping long cells on a terminal.
 pub(super) fn show(output: &mut Output<'_>, rows: &[Vec<String>]) -> io::Result<()> {
     let width = output.terminal.then(width);
-    writeln!(output.out, "{}", aligned(rows, width))
+    writeln!(output.out, "{}", format_aligned(rows, width))
 }
 
 /// Returns the terminal's width in columns.
 pub(super) fn width() -> u16 {
-    terminal_size::terminal_size().map_or(USUAL_WIDTH, |(width, _)| width.0)
+    terminal_size::terminal_size().map_or(DEFAULT_WIDTH, |(width, _)| width.0)
 }
 
 /// Returns the width of the table without wrapping.
 pub(super) fn natural_width(rows: &[Vec<String>]) -> usize {
-    aligned(rows, None).lines().map(|line| line.chars().count()).max().unwrap_or(0)
+    format_aligned(rows, None).lines().map(|line| line.chars().count()).max().unwrap_or(0)
 }
 
-fn aligned(rows: &[Vec<String>], width: Option<u16>) -> String {
+fn format_aligned(rows: &[Vec<String>], width: Option<u16>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
     if let Some(width) = width {
@@ -48,28 +48,28 @@ fn aligned(rows: &[Vec<String>], width: Option<u16>) -> String {
 }
 
 /// Writes a JSON object as one line per field, naming nested fields by their dotted path.
-pub(super) fn outline(output: &mut Output<'_>, value: &Value) -> io::Result<()> {
+pub(super) fn show_fields(output: &mut Output<'_>, value: &Value) -> io::Result<()> {
     let mut rows = Vec::new();
-    fields("", value, &mut rows);
+    flatten_fields("", value, &mut rows);
     show(output, &rows)
 }
 
-fn fields(path: &str, value: &Value, rows: &mut Vec<Vec<String>>) {
+fn flatten_fields(path: &str, value: &Value, rows: &mut Vec<Vec<String>>) {
     match value {
         Value::Object(object) if !object.is_empty() => {
             for (key, value) in object {
                 let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
-                fields(&path, value, rows);
+                flatten_fields(&path, value, rows);
             }
         }
         Value::Array(items) if items.iter().any(Value::is_object) => {
             for (at, item) in items.iter().enumerate() {
-                fields(&format!("{path}.{}", at + 1), item, rows);
+                flatten_fields(&format!("{path}.{}", at + 1), item, rows);
             }
         }
         Value::Array(items) if items.len() > 1 => {
             for item in items {
-                rows.push(vec![path.to_owned(), line(item)]);
+                rows.push(vec![path.to_owned(), format_value(item)]);
             }
         }
         Value::Object(_)
@@ -78,13 +78,13 @@ fn fields(path: &str, value: &Value, rows: &mut Vec<Vec<String>>) {
         | Value::Bool(_)
         | Value::Number(_)
         | Value::String(_) => {
-            rows.push(vec![path.to_owned(), line(value)]);
+            rows.push(vec![path.to_owned(), format_value(value)]);
         }
     }
 }
 
 /// Formats a JSON value as one line of text. Timestamps are shown as ages.
-fn line(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
         Value::Bool(true) => "yes".to_owned(),
@@ -92,10 +92,10 @@ fn line(value: &Value) -> String {
         Value::Number(number) => number.to_string(),
         Value::String(text) => Time::try_from(text.clone()).map_or_else(|_| text.clone(), ago),
         Value::Array(items) if items.is_empty() => "-".to_owned(),
-        Value::Array(items) => items.iter().map(line).collect::<Vec<_>>().join(", "),
+        Value::Array(items) => items.iter().map(format_value).collect::<Vec<_>>().join(", "),
         Value::Object(object) if object.is_empty() => "-".to_owned(),
         Value::Object(object) => {
-            let pairs = object.iter().map(|(key, value)| format!("{key}={}", line(value)));
+            let pairs = object.iter().map(|(key, value)| format!("{key}={}", format_value(value)));
             pairs.collect::<Vec<_>>().join(" ")
         }
     }
@@ -106,13 +106,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_outline_has_one_line_a_field() {
+    fn prints_one_line_per_json_field() {
         let value = serde_json::json!({
             "status": "lost", "expect": null, "ok": true, "none": [], "one": ["a"], "two": ["a", "b"],
             "missing": [{"name": "node-1", "since": "now"}], "limits": {"body_bytes": 7},
         });
         let (mut out, mut err) = (Vec::new(), Vec::new());
-        outline(&mut Output { out: &mut out, err: &mut err, terminal: false }, &value).unwrap();
+        show_fields(&mut Output { out: &mut out, err: &mut err, terminal: false }, &value).unwrap();
         let expected = [
             "status             lost",
             "expect             -",
@@ -129,10 +129,10 @@ mod tests {
     }
 
     #[test]
-    fn cells_go_on_in_the_next_line_where_the_terminal_is_too_narrow() {
+    fn wraps_cells_on_narrow_terminal() {
         let rows = [vec!["field".to_owned(), "words that do not fit".to_owned()]];
-        let text = aligned(&rows, Some(20));
+        let text = format_aligned(&rows, Some(20));
         assert!(text.lines().count() > 1 && text.lines().all(|line| line.len() <= 20), "{text}");
-        assert_eq!(aligned(&rows, None), "field  words that do not fit");
+        assert_eq!(format_aligned(&rows, None), "field  words that do not fit");
     }
 }

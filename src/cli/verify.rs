@@ -11,21 +11,21 @@ use clap::Args;
 use serde::Deserialize;
 
 use super::{
-    error::{CliError, ProofFault},
+    error::{CliError, VerifyInputError},
     output::{Outcome, Output},
 };
 use crate::{
-    bootstrap::{Certificate, Terms},
+    bootstrap::{Certificate, FounderExpectation},
     node::NodeId,
 };
 
 /// Size limit of each input. The response for 64 founders with long endpoints takes under 1 MiB.
-const FILE_LIMIT: usize = 2 << 20;
+const MAX_INPUT_BYTES: usize = 2 << 20;
 
 /// The flags of `bootstrap verify`.
 #[derive(Debug, Args)]
 pub(super) struct VerifyArgs {
-    /// File containing the output of `bootstrap --format json` or `GET /v1/bootstrap`, or just its `certificate`; `-`
+    /// File containing the output of `bootstrap --format json` or `GET /v1/bootstrap`, or just its `parse_certificate`; `-`
     /// for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -36,7 +36,7 @@ pub(super) struct VerifyArgs {
 
 /// The part of a `GET /v1/bootstrap` response that contains the certificate.
 #[derive(Deserialize)]
-struct Answer {
+struct CertificateEnvelope {
     certificate: serde_json::Value,
 }
 
@@ -46,54 +46,58 @@ pub(super) fn run(args: &VerifyArgs, output: &mut Output<'_>) -> Result<Outcome,
         |error| CliError::Proof { file, error }
     };
     let text = read(&args.file).map_err(failed(&args.file))?;
-    let certificate = certificate(&text).map_err(failed(&args.file))?;
-    let ids = args.ids.as_ref().map(|file| read(file).and_then(|text| ids(&text)).map_err(failed(file)));
+    let certificate = parse_certificate(&text).map_err(failed(&args.file))?;
+    let ids =
+        args.ids.as_ref().map(|file| read(file).and_then(|text| parse_ids(&text)).map_err(failed(file)));
     let ids = ids.transpose()?;
-    let strangers = tell(&certificate, ids.as_ref(), output)?;
+    let strangers = print_verification(&certificate, ids.as_ref(), output)?;
     Ok(if strangers == 0 { Outcome::Done } else { Outcome::Failed })
 }
 
-fn read(file: &Path) -> Result<String, ProofFault> {
+fn read(file: &Path) -> Result<String, VerifyInputError> {
     let bytes = if file == Path::new("-") {
         let mut bytes = Vec::new();
-        text::read_into(io::stdin().lock(), FILE_LIMIT, &mut bytes).map(|()| bytes)
+        text::read_into(io::stdin().lock(), MAX_INPUT_BYTES, &mut bytes).map(|()| bytes)
     } else {
-        text::read_bytes(file, FILE_LIMIT)
+        text::read_bytes(file, MAX_INPUT_BYTES)
     };
-    bytes.and_then(|bytes| text::decode_commented(&bytes)).map_err(ProofFault::File)
+    bytes.and_then(|bytes| text::decode_commented(&bytes)).map_err(VerifyInputError::File)
 }
 
-fn certificate(text: &str) -> Result<Certificate, ProofFault> {
-    let value: serde_json::Value = serde_json::from_str(text).map_err(ProofFault::Json)?;
+fn parse_certificate(text: &str) -> Result<Certificate, VerifyInputError> {
+    let value: serde_json::Value = serde_json::from_str(text).map_err(VerifyInputError::Json)?;
     let inner = if value.get("acceptances").is_some() {
         value
     } else {
-        let answer: Answer = serde_json::from_value(value).map_err(|_| ProofFault::Missing)?;
+        let answer: CertificateEnvelope =
+            serde_json::from_value(value).map_err(|_| VerifyInputError::Missing)?;
         answer.certificate
     };
-    serde_json::from_value(inner).map_err(ProofFault::NotProven)
+    serde_json::from_value(inner).map_err(VerifyInputError::NotProven)
 }
 
-fn ids(text: &str) -> Result<BTreeSet<NodeId>, ProofFault> {
+fn parse_ids(text: &str) -> Result<BTreeSet<NodeId>, VerifyInputError> {
     let is_separator = |char: char| char.is_whitespace() || ",\"'[]".contains(char);
     let ids = text.lines().zip(1..).flat_map(|(text, line)| {
         let words = text.split('#').next().unwrap_or_default().split(is_separator);
         words.filter(|word| !word.is_empty()).map(move |id| (line, id))
     });
-    ids.map(|(line, id)| id.parse().map_err(|error| ProofFault::Id { line, error })).collect()
+    ids.map(|(line, id)| id.parse().map_err(|error| VerifyInputError::Id { line, error })).collect()
 }
 
-/// Prints what the certificate proves, and returns the number of its founders and signers that are not in `ids`.
-fn tell(
+/// Prints what the certificate proves, and returns the number of its founders and signers that are not in `parse_ids`.
+fn print_verification(
     certificate: &Certificate,
     ids: Option<&BTreeSet<NodeId>>,
     output: &mut Output<'_>,
 ) -> Result<usize, CliError> {
     let signers: BTreeSet<NodeId> = certificate.acceptances().iter().map(|signed| signed.signer()).collect();
-    let (ballot, terms) = certificate.terms();
-    let terms = match terms {
-        Terms::Count(count) => format!("any {count} servers"),
-        Terms::Named(named) => format!("exactly the {} servers that were named", named.ids().len()),
+    let (ballot, expectation) = certificate.terms();
+    let terms = match expectation {
+        FounderExpectation::Count(count) => format!("any {count} servers"),
+        FounderExpectation::Named(named) => {
+            format!("exactly the {} servers that were named", named.ids().len())
+        }
     };
     let (id, name) = (certificate.id(), certificate.cluster());
     writeln!(
@@ -140,8 +144,8 @@ mod tests {
         let both = BTreeSet::from([&a, &b].map(|id| id.parse().unwrap()));
         for text in [format!("# ours\n{a} # db1\n\n {b}"), format!("{a},{b}"), format!("[\"{a}\", \"{b}\"]")]
         {
-            assert_eq!(ids(&text).unwrap(), both, "{text}");
+            assert_eq!(parse_ids(&text).unwrap(), both, "{text}");
         }
-        assert!(matches!(ids(&format!("{a}\ndb2")), Err(ProofFault::Id { line: 2, .. })));
+        assert!(matches!(parse_ids(&format!("{a}\ndb2")), Err(VerifyInputError::Id { line: 2, .. })));
     }
 }

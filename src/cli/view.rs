@@ -5,30 +5,30 @@ use std::time::Duration;
 use clap::Args;
 
 use super::{
-    at::At,
-    client::{Answer, Client, ClientError},
+    at::ApiFlags,
+    client::{Client, ClientError, RawApiResponse},
     error::CliError,
     output::{Format, Outcome, Output},
 };
 
 /// The refresh interval on a terminal, which keeps the displayed ages current.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The long-poll duration if the output is not a terminal, so ages need no refreshing.
-const WAIT: Duration = Duration::from_secs(60);
+const LONG_POLL_DURATION: Duration = Duration::from_secs(60);
 /// The ECMA-48 sequence that moves the cursor home and clears the terminal.
-const CLEAR: &str = "\x1b[H\x1b[J";
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
 /// The flags shared by commands that support `--watch`.
 #[derive(Debug, Args)]
-pub(super) struct View {
+pub(super) struct WatchFlags {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// Print the output again after every change, until Ctrl-C
     #[arg(long)]
     watch: bool,
 }
 
-impl View {
+impl WatchFlags {
     /// Fetches `path` and prints the response as raw JSON or through `show`. With `--watch`, repeats after every
     /// change.
     pub(super) async fn run(
@@ -36,44 +36,44 @@ impl View {
         path: &str,
         format: Format,
         output: &mut Output<'_>,
-        show: impl Fn(&Client, &Answer, &mut Output<'_>) -> Result<Outcome, CliError>,
+        show: impl Fn(&Client, &RawApiResponse, &mut Output<'_>) -> Result<Outcome, CliError>,
     ) -> Result<Outcome, CliError> {
         let client = self.at.client()?;
-        let mut answer = client.get(path, Duration::ZERO).await?;
+        let mut response = client.get(path, Duration::ZERO).await?;
         loop {
             if self.watch && output.terminal {
-                write!(output.out, "{CLEAR}")?;
+                write!(output.out, "{CLEAR_SCREEN}")?;
             }
             // For JSON, print the response unchanged, but still call `show` to get the exit code.
             let outcome = match format {
                 Format::Json => {
-                    output.out.write_all(&answer.body)?;
+                    output.out.write_all(&response.body)?;
                     show(
                         &client,
-                        &answer,
+                        &response,
                         &mut Output { out: &mut std::io::sink(), err: output.err, terminal: false },
                     )?
                 }
-                Format::Table => show(&client, &answer, output)?,
+                Format::Table => show(&client, &response, output)?,
             };
             if !self.watch {
                 return Ok(outcome);
             }
             output.out.flush()?;
-            answer = next(&client, path, &answer, output).await?;
+            response = next_response(&client, path, &response, output).await?;
         }
     }
 }
 
 /// Waits for the next response to display: after a change or, on a terminal, after the refresh interval. Retries while
 /// the agent is unavailable.
-pub(super) async fn next(
+pub(super) async fn next_response(
     client: &Client,
     path: &str,
-    last: &Answer,
+    last: &RawApiResponse,
     output: &mut Output<'_>,
-) -> Result<Answer, ClientError> {
-    let wait = if output.terminal { LOOK_EVERY } else { WAIT };
+) -> Result<RawApiResponse, ClientError> {
+    let wait = if output.terminal { REFRESH_INTERVAL } else { LONG_POLL_DURATION };
     let with = if path.contains('?') { '&' } else { '?' };
     let mut told = false;
     loop {
@@ -82,16 +82,16 @@ pub(super) async fn next(
             None => path.to_owned(),
         };
         match client.get(&poll, wait).await {
-            Ok(answer) if output.terminal || told || answer.index != last.index => return Ok(answer),
+            Ok(response) if output.terminal || told || response.index != last.index => return Ok(response),
             Ok(_) => {}
             // The agent is probably restarting.
-            Err(error) if error.will_pass() => {
+            Err(error) if error.is_transient() => {
                 if !told {
                     // Keep watching even if standard error is closed.
                     writeln!(output.err, "{error}").ok();
                     told = true;
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(REFRESH_INTERVAL).await;
             }
             Err(error) => return Err(error),
         }

@@ -7,25 +7,25 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 
 use super::{
-    at::At,
+    at::ApiFlags,
     client::{Client, ClientError},
-    consent::is_agreed,
+    consent::ask_confirmation,
     error::CliError,
     output::{Format, Outcome, Output},
 };
 use crate::{
     api::{
         self,
-        voters::{RecoverRequest, VerdictName, Voters, WishAnswer, WishRequest},
+        voters::{RecoverRequest, VoterChangeRequest, VoterChangeResponse, VoterChangeStatus, Voters},
     },
     node::NodeId,
     servers::{Recovery, ServerFlag},
 };
 
 /// The interval between polls while a membership change is in progress.
-const EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time allowed for the servers to elect a leader. Membership requests fail until there is one.
-const LED_WITHIN: Duration = Duration::from_secs(10);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The flags of `voters`.
 #[derive(Debug, Args)]
@@ -33,9 +33,9 @@ const LED_WITHIN: Duration = Duration::from_secs(10);
 pub struct VotersArgs {
     /// The subcommand to run instead of listing the members
     #[command(subcommand)]
-    act: Option<Act>,
+    act: Option<VotersSubcommand>,
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
     format: Format,
@@ -43,19 +43,19 @@ pub struct VotersArgs {
 
 /// The subcommands of `voters`.
 #[derive(Debug, Subcommand)]
-enum Act {
+enum VotersSubcommand {
     /// Add a server to the cluster
     ///
     /// The server must have no data. It is promoted to voter once it has caught up.
-    Add(WishArgs),
+    Add(VoterChangeArgs),
     /// Remove a member from the cluster
     ///
     /// The removal is refused if it would cause the loss of quorum.
-    Remove(WishArgs),
+    Remove(VoterChangeArgs),
     /// Replace a voter with a waiting server
     ///
     /// The replacement can also be the same server with an empty data directory.
-    Replace(WishArgs),
+    Replace(VoterChangeArgs),
     /// Recover from permanent quorum loss by keeping a single server
     ///
     /// The kept server becomes the only member. Run this command against that server's own agent.
@@ -66,7 +66,7 @@ enum Act {
 #[derive(Debug, Args)]
 struct RecoverArgs {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// Id or name of the agent whose server is kept
     #[arg(long, value_name = "NODE")]
     keep: String,
@@ -83,9 +83,9 @@ struct RecoverArgs {
 
 /// The flags of `voters add`, `voters remove` and `voters replace`.
 #[derive(Debug, Args)]
-struct WishArgs {
+struct VoterChangeArgs {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// Id or name of the agent or member
     #[arg(value_name = "NODE")]
     node: String,
@@ -100,73 +100,77 @@ struct WishArgs {
 pub(super) async fn run(args: VotersArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     match args.act {
         None => list::run(&args.at.client()?, args.format, output).await,
-        Some(Act::Add(args)) => carry_out("add", args, output).await,
-        Some(Act::Remove(args)) => carry_out("remove", args, output).await,
-        Some(Act::Replace(args)) => carry_out("replace", args, output).await,
-        Some(Act::Recover(args)) => recover(args, output).await,
+        Some(VotersSubcommand::Add(args)) => execute_change("add", args, output).await,
+        Some(VotersSubcommand::Remove(args)) => execute_change("remove", args, output).await,
+        Some(VotersSubcommand::Replace(args)) => execute_change("replace", args, output).await,
+        Some(VotersSubcommand::Recover(args)) => recover(args, output).await,
     }
 }
 
 /// Prints the plan for a membership change, asks for confirmation, and executes it step by step. Requests a new plan
 /// for each step.
-async fn carry_out(verb: &str, args: WishArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+async fn execute_change(
+    verb: &str,
+    args: VoterChangeArgs,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
-    let (until, led_by) = (now() + args.timeout, now() + LED_WITHIN);
+    let (until, led_by) = (now() + args.timeout, now() + ELECTION_TIMEOUT);
     let node = match args.node.parse() {
-        Ok(id) => api::former_id::resolve(&client.read_now("/v1/members").await?, id).to_string(),
+        Ok(id) => api::former_id::resolve(&client.get_json("/v1/members").await?, id).to_string(),
         Err(_) => args.node,
     };
-    let mut wish = Wish { client: &client, verb, node, planned: None };
-    let mut said = String::new();
+    let mut request = VoterChangeSession { client: &client, operation: verb, node, replacement: None };
+    let mut message = String::new();
     // Set once the user has confirmed the plan.
     let mut has_begun = false;
     loop {
-        let asked = wish.say(None).await;
-        let answer = match asked {
-            Ok(answer) => answer,
-            Err(error) if now() < until && may_pass(&error, has_begun, led_by) => {
-                wish.follow_if_removed().await;
-                tokio::time::sleep(EVERY).await;
+        let asked = request.send(None).await;
+        let response = match asked {
+            Ok(response) => response,
+            Err(error) if now() < until && should_retry_plan(&error, has_begun, led_by) => {
+                request.switch_to_add_if_removed().await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
             // Retry: a replacement server that has just started with an empty directory is discovered within seconds.
             Err(ClientError::Refused { status: 409, detail, .. })
-                if wish.verb == "replace" && now() < led_by =>
+                if request.operation == "replace" && now() < led_by =>
             {
-                progress(format!("waiting: {detail}"), &mut said, output)?;
-                tokio::time::sleep(EVERY).await;
+                print_progress(format!("waiting: {detail}"), &mut message, output)?;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
-            Err(error) => return refused(error, output),
+            Err(error) => return report_refusal(error, output),
         };
-        match (answer.verdict, answer.ticket) {
-            (VerdictName::Done, _) => {
+        match (response.verdict, response.ticket) {
+            (VoterChangeStatus::Done, _) => {
                 writeln!(output.out, "done")?;
                 return Ok(Outcome::Done);
             }
-            (VerdictName::Plan, Some(ticket)) => {
+            (VoterChangeStatus::Plan, Some(ticket)) => {
                 if !has_begun {
-                    writeln!(output.err, "{}", answer.text)?;
-                    if !is_agreed(args.yes, output)? {
+                    writeln!(output.err, "{}", response.text)?;
+                    if !ask_confirmation(args.yes, output)? {
                         return Ok(Outcome::Failed);
                     }
                     has_begun = true;
                 }
-                wish.planned = answer.newcomer;
-                match wish.say(Some(ticket)).await {
+                request.replacement = response.newcomer;
+                match request.send(Some(ticket)).await {
                     Ok(made) => {
-                        progress(made.text.clone(), &mut said, output)?;
-                        wish.follow(made.newcomer);
+                        print_progress(made.text.clone(), &mut message, output)?;
+                        request.switch_to_add(made.newcomer);
                     }
                     Err(ClientError::Refused { status: 409, detail, .. }) => {
-                        progress(format!("waiting: {detail}"), &mut said, output)?;
+                        print_progress(format!("waiting: {detail}"), &mut message, output)?;
                     }
-                    Err(error) if is_passing(&error) => {}
-                    Err(error) => return refused(error, output),
+                    Err(error) if is_transient_error(&error) => {}
+                    Err(error) => return report_refusal(error, output),
                 }
             }
-            (VerdictName::Plan | VerdictName::Made | VerdictName::Waits, _) => {
-                progress(format!("waiting: {}", answer.text), &mut said, output)?;
+            (VoterChangeStatus::Plan | VoterChangeStatus::Made | VoterChangeStatus::Waits, _) => {
+                print_progress(format!("waiting: {}", response.text), &mut message, output)?;
             }
         }
         if now() >= until {
@@ -177,12 +181,12 @@ async fn carry_out(verb: &str, args: WishArgs, output: &mut Output<'_>) -> Resul
             )?;
             return Ok(Outcome::TimedOut);
         }
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Prints a progress line unless it repeats the previous one.
-fn progress(line: String, previous: &mut String, output: &mut Output<'_>) -> Result<(), CliError> {
+fn print_progress(line: String, previous: &mut String, output: &mut Output<'_>) -> Result<(), CliError> {
     if line != *previous {
         writeln!(output.err, "{line}")?;
         *previous = line;
@@ -191,7 +195,7 @@ fn progress(line: String, previous: &mut String, output: &mut Output<'_>) -> Res
 }
 
 /// Returns the quorum recovery method of the kind of server named in the response, if it has one.
-fn recovery(voters: &Voters) -> Option<Recovery> {
+fn recovery_method(voters: &Voters) -> Option<Recovery> {
     let server = voters.server.parse::<ServerFlag>().ok()?;
     server.kind().facts().recovery
 }
@@ -215,27 +219,27 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
          lost. Every other server is marked as removed, and joins as a new member once its data directory is empty.",
         args.keep
     )?;
-    if !is_agreed(args.yes, output)? {
+    if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
     let request = RecoverRequest { keep: args.keep.clone(), i_will_lose_data: true };
     match client.post::<Voters>("/v1/voters/recover", &request).await {
-        Ok(voters) if recovery(&voters) == Some(Recovery::Running) => {}
+        Ok(voters) if recovery_method(&voters) == Some(Recovery::Running) => {}
         Ok(_) => writeln!(
             output.err,
             "start the server of {} through `chronik-agent exec` now, and stop it first if it is running",
             args.keep
         )?,
-        Err(error) => return refused(error, output),
+        Err(error) => return report_refusal(error, output),
     }
     let until = now() + args.timeout;
     while now() < until {
-        let voters: Voters = client.read_now("/v1/voters").await?;
+        let voters: Voters = client.get_json("/v1/voters").await?;
         if voters.leader.is_some() && voters.members.len() == 1 {
             writeln!(output.out, "done")?;
             return Ok(Outcome::Done);
         }
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let timeout = humantime::format_duration(args.timeout);
     writeln!(
@@ -247,42 +251,42 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
 }
 
 /// A membership change request in progress.
-struct Wish<'a> {
+struct VoterChangeSession<'a> {
     client: &'a Client,
-    verb: &'a str,
+    operation: &'a str,
     node: String,
     /// The replacement server named by the latest plan.
-    planned: Option<String>,
+    replacement: Option<String>,
 }
 
-impl Wish<'_> {
-    async fn say(&self, ticket: Option<u64>) -> Result<WishAnswer, ClientError> {
-        let request = WishRequest { node: self.node.clone(), ticket };
-        self.client.post(&format!("/v1/voters/{}", self.verb), &request).await
+impl VoterChangeSession<'_> {
+    async fn send(&self, ticket: Option<u64>) -> Result<VoterChangeResponse, ClientError> {
+        let request = VoterChangeRequest { node: self.node.clone(), ticket };
+        self.client.post(&format!("/v1/voters/{}", self.operation), &request).await
     }
 
     /// Switches to adding the planned replacement if the voter's removal completed after its request timed out.
-    async fn follow_if_removed(&mut self) {
-        let Ok(voters) = self.client.read_now::<Voters>("/v1/voters").await else { return };
+    async fn switch_to_add_if_removed(&mut self) {
+        let Ok(voters) = self.client.get_json::<Voters>("/v1/voters").await else { return };
         let is_listed = voters.members.iter().any(|it| {
             [&it.name, &it.member].contains(&&self.node)
                 || it.id.is_some_and(|id| id.to_string() == self.node)
         });
         if voters.leader.is_some() && !is_listed {
-            self.follow(self.planned.clone());
+            self.switch_to_add(self.replacement.clone());
         }
     }
 
-    /// Switches a `replace` request to adding `newcomer`, once the old voter has been removed.
-    fn follow(&mut self, newcomer: Option<String>) {
-        if let Some(newcomer) = newcomer.filter(|_| self.verb == "replace") {
-            (self.verb, self.node) = ("add", newcomer);
+    /// Switches a `replace` request to adding `joiner`, once the old voter has been removed.
+    fn switch_to_add(&mut self, joiner: Option<String>) {
+        if let Some(joiner) = joiner.filter(|_| self.operation == "replace") {
+            (self.operation, self.node) = ("add", joiner);
         }
     }
 }
 
 /// Returns true if the error may be temporary. The agents re-evaluate the cluster on every request.
-fn is_passing(error: &ClientError) -> bool {
+fn is_transient_error(error: &ClientError) -> bool {
     match error {
         ClientError::Refused { status, .. } => matches!(status, 409 | 503 | 504),
         ClientError::Silent { .. } => true,
@@ -293,7 +297,7 @@ fn is_passing(error: &ClientError) -> bool {
 }
 
 /// Returns true if a failed request for a plan should be retried.
-fn may_pass(error: &ClientError, has_begun: bool, led_by: Instant) -> bool {
+fn should_retry_plan(error: &ClientError, has_begun: bool, led_by: Instant) -> bool {
     match error {
         // The leader may have just failed while the other servers still report it as leader.
         ClientError::Refused { status: 504, .. } => true,
@@ -304,12 +308,12 @@ fn may_pass(error: &ClientError, has_begun: bool, led_by: Instant) -> bool {
         | ClientError::Silent { .. }
         | ClientError::Unreachable { .. }
         | ClientError::Broken { .. }
-        | ClientError::NotUnderstood { .. }) => has_begun && is_passing(error),
+        | ClientError::NotUnderstood { .. }) => has_begun && is_transient_error(error),
     }
 }
 
 /// Prints a refusal from the leader's agent (HTTP 409) and returns a failed outcome. Propagates any other error.
-fn refused(error: ClientError, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+fn report_refusal(error: ClientError, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     match error {
         ClientError::Refused { status: 409, detail, .. } => {
             writeln!(output.err, "{detail}")?;
@@ -324,43 +328,46 @@ fn refused(error: ClientError, output: &mut Output<'_>) -> Result<Outcome, CliEr
 }
 
 /// Removes the local server from the cluster if it is a member. Returns false if it is still a member after `timeout`.
-pub(super) async fn remove_own(
+pub(super) async fn remove_local_server(
     client: &Client,
     myself: NodeId,
     timeout: Duration,
     output: &mut Output<'_>,
 ) -> Result<bool, CliError> {
     let until = now() + timeout;
-    let wish = Wish { client, verb: "remove", node: myself.to_string(), planned: None };
-    let mut said = String::new();
+    let request =
+        VoterChangeSession { client, operation: "remove", node: myself.to_string(), replacement: None };
+    let mut message = String::new();
     loop {
-        let why = match wish.say(None).await {
-            Ok(WishAnswer { verdict: VerdictName::Done, .. }) => return Ok(true),
-            Ok(WishAnswer { verdict: VerdictName::Plan, ticket: Some(ticket), text, .. }) => {
-                if said != text {
+        let why = match request.send(None).await {
+            Ok(VoterChangeResponse { verdict: VoterChangeStatus::Done, .. }) => return Ok(true),
+            Ok(VoterChangeResponse {
+                verdict: VoterChangeStatus::Plan, ticket: Some(ticket), text, ..
+            }) => {
+                if message != text {
                     writeln!(output.err, "{text}")?;
-                    said = text;
+                    message = text;
                 }
-                match wish.say(Some(ticket)).await {
+                match request.send(Some(ticket)).await {
                     // The next request shows the result of this step.
                     Ok(_) => String::new(),
-                    Err(error) if is_passing(&error) => String::new(),
+                    Err(error) if is_transient_error(&error) => String::new(),
                     Err(error) => return Err(error.into()),
                 }
             }
-            Ok(answer) => answer.text,
+            Ok(response) => response.text,
             Err(ClientError::Refused { status: 409, detail, .. }) => detail,
-            Err(error) if is_passing(&error) => error.to_string(),
+            Err(error) if is_transient_error(&error) => error.to_string(),
             Err(error) => return Err(error.into()),
         };
-        if !why.is_empty() && why != said {
+        if !why.is_empty() && why != message {
             writeln!(output.err, "waiting: {why}")?;
-            said = why;
+            message = why;
         }
         if now() >= until {
             return Ok(false);
         }
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

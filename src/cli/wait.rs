@@ -5,13 +5,13 @@ use std::time::Duration;
 use clap::Args;
 
 use super::{
-    at::At,
-    client::{Answer, Client, ClientError},
-    condition::{Asker, Condition, Waited},
+    at::ApiFlags,
+    client::{Client, ClientError, RawApiResponse},
+    condition::{Condition, ConditionWaitResult, DecisionRequester},
     error::CliError,
     output::{Format, Outcome, Output},
     sentence, table,
-    waiting::Waiting,
+    waiting::WaitProgress,
 };
 use crate::{api, shown::shown};
 
@@ -19,7 +19,7 @@ use crate::{api, shown::shown};
 #[derive(Debug, Args)]
 pub struct WaitArgs {
     #[command(flatten)]
-    at: At,
+    at: ApiFlags,
     /// Condition to wait for
     ///
     /// `joined`: the agent has been in contact with another agent.
@@ -47,41 +47,43 @@ pub struct WaitArgs {
 
 pub(super) async fn run(args: &WaitArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
-    let mut waiting = Waiting::new(Some(args.timeout), output);
-    let waited = args.what.wait(&client, &Asker::Server, Some(args.timeout), &mut waiting).await;
-    let answer = match waited {
-        Ok(Waited::Met(answer)) => answer,
-        Ok(Waited::Conflict(why)) => {
+    let mut waiting = WaitProgress::new(Some(args.timeout), output);
+    let waited = args.what.wait(&client, &DecisionRequester::Server, Some(args.timeout), &mut waiting).await;
+    let response = match waited {
+        Ok(ConditionWaitResult::Met(response)) => response,
+        Ok(ConditionWaitResult::Conflict(why)) => {
             writeln!(output.err, "conflict: {why}")?;
             return Ok(Outcome::Failed);
         }
-        Ok(Waited::TimedOut) => return Ok(waiting.time_out()?),
-        Err(error) if error.will_pass() => return Ok(waiting.time_out()?),
+        Ok(ConditionWaitResult::TimedOut) => return Ok(waiting.report_timeout()?),
+        Err(error) if error.is_transient() => return Ok(waiting.report_timeout()?),
         Err(error) => return Err(error.into()),
     };
     match args.format {
         None if waiting.output.terminal => {
-            writeln!(output.out, "{}", shown(&summary(args.what, &client, &answer)?))?
+            writeln!(output.out, "{}", shown(&summary(args.what, &client, &response)?))?
         }
-        None | Some(Format::Json) => output.out.write_all(&answer.body)?,
-        Some(Format::Table) => table::outline(waiting.output, &client.read(args.what.path(), &answer)?)?,
+        None | Some(Format::Json) => output.out.write_all(&response.body)?,
+        Some(Format::Table) => {
+            table::show_fields(waiting.output, &client.parse(args.what.path(), &response)?)?
+        }
     }
     Ok(Outcome::Done)
 }
 
 /// Summarises the response that met `condition` in one line.
-fn summary(condition: Condition, client: &Client, answer: &Answer) -> Result<String, ClientError> {
+fn summary(condition: Condition, client: &Client, response: &RawApiResponse) -> Result<String, ClientError> {
     let path = condition.path();
     Ok(match condition {
         Condition::Joined => {
-            let myself: api::Myself = client.read(path, answer)?;
+            let myself: api::LocalAgentInfo = client.parse(path, response)?;
             format!("{} has joined gossip cluster {}.", myself.name, myself.cluster)
         }
-        Condition::Members(_) => sentence::members(&client.read::<api::Members>(path, answer)?.members),
-        Condition::Quorum => sentence::quorum(&client.read(path, answer)?),
-        Condition::Bootstrap => sentence::bootstrap(&client.read(path, answer)?),
+        Condition::Members(_) => sentence::members(&client.parse::<api::Members>(path, response)?.members),
+        Condition::Quorum => sentence::quorum(&client.parse(path, response)?),
+        Condition::Bootstrap => sentence::bootstrap(&client.parse(path, response)?),
         Condition::Established | Condition::Vote => {
-            let bootstrap: api::founding::Bootstrap = client.read(path, answer)?;
+            let bootstrap: api::founding::Bootstrap = client.parse(path, response)?;
             let cluster = bootstrap.cluster_id.map(|id| id.to_string()).unwrap_or_default();
             if condition == Condition::Vote {
                 format!("The local server is a voter in cluster {cluster}.")

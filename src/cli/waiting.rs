@@ -15,32 +15,32 @@ use super::{
 use crate::{service_manager, shown::shown};
 
 /// The delay between retries while the agent is unavailable, for example because it is still starting.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The delay before the first progress message and between messages, so that short waits print nothing.
-const TELL_AFTER: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout extension repeatedly requested from systemd. It is below systemd's shortest usual timeout, and far
 /// longer than a busy host needs to renew it.
-const MORE_TIME: Duration = Duration::from_secs(30);
-const ASK_EVERY: Duration = Duration::from_secs(5);
+const SYSTEMD_EXTENSION: Duration = Duration::from_secs(30);
+const SYSTEMD_EXTENSION_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout extension requested when the wait ends. It equals systemd's default start timeout, because the server
 /// only starts then.
-const TIME_TO_START: Duration = Duration::from_secs(90);
+const SERVER_START_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The timeout and progress reporting of a command that is waiting for the agent or for a condition.
-pub(super) struct Waiting<'a, 'b> {
+pub(super) struct WaitProgress<'a, 'b> {
     /// The output streams of the waiting command.
     pub(super) output: &'a mut Output<'b>,
     timeout: Option<Duration>,
     since: SystemTime,
-    began: Instant,
+    started_at: Instant,
     /// The current reason for waiting. `told` holds the last reason that was printed.
-    lack: String,
-    told: String,
-    told_at: Instant,
-    asked_at: Option<Instant>,
+    reason: String,
+    printed_reason: String,
+    printed_at: Instant,
+    extended_at: Option<Instant>,
 }
 
-impl<'a, 'b> Waiting<'a, 'b> {
+impl<'a, 'b> WaitProgress<'a, 'b> {
     /// Starts a wait with an optional timeout.
     #[expect(
         clippy::disallowed_methods,
@@ -49,38 +49,47 @@ impl<'a, 'b> Waiting<'a, 'b> {
     pub(super) fn new(timeout: Option<Duration>, output: &'a mut Output<'b>) -> Self {
         let (since, began) = (SystemTime::now(), now());
         let lack = "the agent has not answered yet".to_owned();
-        Self { output, timeout, since, began, lack, told: String::new(), told_at: began, asked_at: None }
+        Self {
+            output,
+            timeout,
+            since,
+            started_at: began,
+            reason: lack,
+            printed_reason: String::new(),
+            printed_at: began,
+            extended_at: None,
+        }
     }
 
     /// Returns the remaining time, or `None` if there is no timeout.
-    pub(super) fn left(&self) -> Option<Duration> {
-        self.timeout.map(|timeout| timeout.saturating_sub(self.began.elapsed()))
+    pub(super) fn remaining(&self) -> Option<Duration> {
+        self.timeout.map(|timeout| timeout.saturating_sub(self.started_at.elapsed()))
     }
 
     /// Returns the time elapsed since the wait began.
-    pub(super) fn lasts(&self) -> Duration {
-        self.began.elapsed()
+    pub(super) fn elapsed(&self) -> Duration {
+        self.started_at.elapsed()
     }
 
     /// Returns true once the timeout has expired.
-    pub(super) fn is_over(&self) -> bool {
-        self.left() == Some(Duration::ZERO)
+    pub(super) fn is_expired(&self) -> bool {
+        self.remaining() == Some(Duration::ZERO)
     }
 
     /// Sets the current reason for waiting.
-    pub(super) fn lacks(&mut self, why: impl Into<String>) {
-        self.lack = why.into();
+    pub(super) fn set_reason(&mut self, why: impl Into<String>) {
+        self.reason = why.into();
     }
 
     /// Awaits `step`, reporting the reason for waiting in the meantime.
-    pub(super) async fn during<T>(&mut self, step: impl Future<Output = T>) -> T {
+    pub(super) async fn report_during<T>(&mut self, step: impl Future<Output = T>) -> T {
         let mut step = pin!(step);
         loop {
-            self.tell();
+            self.report_progress();
             tokio::select! {
                 biased;
                 done = &mut step => return done,
-                () = tokio::time::sleep(TELL_AFTER) => {}
+                () = tokio::time::sleep(PROGRESS_INTERVAL) => {}
             }
         }
     }
@@ -89,60 +98,60 @@ impl<'a, 'b> Waiting<'a, 'b> {
     ///
     /// # Errors
     /// Fails if the error is not temporary or the timeout expires.
-    pub(super) async fn insist<T>(
+    pub(super) async fn retry<T>(
         &mut self,
         mut ask: impl AsyncFnMut() -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
         loop {
-            match self.during(ask()).await {
-                Err(error) if error.will_pass() => {
-                    self.lacks(error.to_string());
-                    if self.is_over() {
+            match self.report_during(ask()).await {
+                Err(error) if error.is_transient() => {
+                    self.set_reason(error.to_string());
+                    if self.is_expired() {
                         return Err(error);
                     }
-                    let pause = self.left().map_or(RETRY, |left| left.min(RETRY));
-                    self.during(tokio::time::sleep(pause)).await;
+                    let pause = self.remaining().map_or(RETRY_INTERVAL, |left| left.min(RETRY_INTERVAL));
+                    self.report_during(tokio::time::sleep(pause)).await;
                 }
                 answered => return answered,
             }
         }
     }
 
-    fn tell(&mut self) {
-        if self.told_at.elapsed() < TELL_AFTER {
+    fn report_progress(&mut self) {
+        if self.printed_at.elapsed() < PROGRESS_INTERVAL {
             return;
         }
         let since = humantime::format_rfc3339_seconds(crate::snapshot::printable_time(self.since));
-        let words = format!("waiting since {since}: {}", shown(&self.lack));
-        let is_new = self.lack != self.told;
-        if is_new || self.asked_at.is_none_or(|at| at.elapsed() >= ASK_EVERY) {
-            service_manager::ask_for_time(&words, MORE_TIME);
-            self.asked_at = Some(now());
+        let words = format!("waiting since {since}: {}", shown(&self.reason));
+        let is_new = self.reason != self.printed_reason;
+        if is_new || self.extended_at.is_none_or(|at| at.elapsed() >= SYSTEMD_EXTENSION_INTERVAL) {
+            service_manager::ask_for_time(&words, SYSTEMD_EXTENSION);
+            self.extended_at = Some(now());
         }
         if is_new {
             // Keep waiting even if standard error is closed.
             writeln!(self.output.err, "{words}").ok();
-            self.told.clone_from(&self.lack);
-            self.told_at = now();
+            self.printed_reason.clone_from(&self.reason);
+            self.printed_at = now();
         }
     }
 
     /// Prints a timeout message with the last reason for waiting.
-    pub(super) fn time_out(&mut self) -> io::Result<Outcome> {
+    pub(super) fn report_timeout(&mut self) -> io::Result<Outcome> {
         let timeout = humantime::format_duration(self.timeout.unwrap_or_default());
-        writeln!(self.output.err, "timed out after {timeout}: {}", self.lack)?;
+        writeln!(self.output.err, "timed out after {timeout}: {}", self.reason)?;
         Ok(Outcome::TimedOut)
     }
 
     /// Notifies systemd that the server is starting with this decision, and extends the start timeout.
-    pub(super) fn end(&self, decision: &str) {
-        service_manager::ask_for_time(&format!("started: {decision}"), TIME_TO_START);
+    pub(super) fn notify_starting(&self, decision: &str) {
+        service_manager::ask_for_time(&format!("started: {decision}"), SERVER_START_TIMEOUT);
     }
 }
 
 /// Runs `wait`, ending it on SIGTERM or SIGINT if this process is PID 1 in a container. The kernel does not deliver
 /// unhandled signals to PID 1. Any other process is terminated by the signal itself.
-pub(super) async fn unless_stopped(
+pub(super) async fn run_interruptible(
     wait: impl Future<Output = Result<Outcome, CliError>>,
     interrupt: impl Future<Output = ()>,
 ) -> Result<Outcome, CliError> {

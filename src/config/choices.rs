@@ -1,6 +1,6 @@
 //! Defines the settings that take one of a fixed set of values.
 
-use crate::choice::Choice;
+use crate::choice::StringEnum;
 
 /// The log output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub enum Profile {
     Wan,
 }
 
-impl Choice for LogFormat {
+impl StringEnum for LogFormat {
     const ALL: &'static [Self] = &[Self::Text, Self::Json];
 
     fn word(self) -> &'static str {
@@ -40,7 +40,7 @@ impl Choice for LogFormat {
     }
 }
 
-impl Choice for Profile {
+impl StringEnum for Profile {
     const ALL: &'static [Self] = &[Self::Local, Self::Lan, Self::Wan];
 
     fn word(self) -> &'static str {

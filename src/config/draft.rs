@@ -8,7 +8,7 @@ use tracing_subscriber::filter::Targets;
 use super::{
     address::{Advertise, DEFAULT_GOSSIP_PORT, DEFAULT_HTTP_PORT, EndpointFlag, HttpAddr},
     choices::{LogFormat, Profile},
-    reaction::Reaction,
+    reaction::EventHook,
     replacement::{ReapAfter, ReplaceFailed},
     value,
 };
@@ -29,7 +29,7 @@ use crate::{
 /// # Ok::<_, Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug, Clone)]
-pub struct Draft {
+pub struct ConfigBuilder {
     /// `--retry-join`: the seed providers, in the order given.
     pub retry_join: Vec<Spec>,
     /// `--join`: static seed addresses.
@@ -90,10 +90,10 @@ pub struct Draft {
     /// `--log-level`.
     pub log_level: Targets,
     /// `--on`: commands to run on events.
-    pub reactions: Vec<Reaction>,
+    pub reactions: Vec<EventHook>,
 }
 
-impl Default for Draft {
+impl Default for ConfigBuilder {
     fn default() -> Self {
         Self {
             retry_join: Vec::new(),
@@ -124,7 +124,7 @@ impl Default for Draft {
             require_encryption: false,
             profile: Profile::Lan,
             log_format: LogFormat::Text,
-            log_level: value::usual_log_level(),
+            log_level: value::default_log_level(),
             reactions: Vec::new(),
         }
     }

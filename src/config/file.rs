@@ -13,22 +13,22 @@ use toml::{
 
 use super::{
     error::ConfigError,
-    flag::{Flag, Split, Takes, split_commas},
-    flags::{FLAGS, named},
+    flag::{Flag, FlagArity, FlagValueSeparator, split_commas},
+    flags::{FLAGS, find_flag},
 };
 
 /// Size limit of the config file. The longest accepted seed list takes a quarter of it.
-const LIMIT: usize = 256 << 10;
+const MAX_FILE_BYTES: usize = 256 << 10;
 /// Length limit of a key in a message.
-const KEY_SHOWN: usize = 80;
+const MAX_DISPLAYED_KEY_LEN: usize = 80;
 /// Maximum number of warnings kept.
 const MAX_WARNINGS: usize = 16;
 /// Hint for the error about an unexpected TOML table.
-const TABLES: &str = "settings belong at the top level, and only `tag` and `endpoint` are tables";
+const TABLES_HINT: &str = "settings belong at the top level, and only `tag` and `endpoint` are tables";
 
 /// The parsed config file.
 #[derive(Debug, Default)]
-pub(super) struct Parsed {
+pub(super) struct ParsedConfigFile {
     /// The values by flag name. A TOML array represents a repeated flag, and a table represents `KEY=VALUE` pairs.
     pub(super) values: BTreeMap<&'static str, Vec<String>>,
     /// Probable mistakes that are not errors.
@@ -36,17 +36,17 @@ pub(super) struct Parsed {
 }
 
 /// Reads and parses the file.
-pub(super) fn read(path: &Path) -> Result<Parsed, ConfigError> {
-    let text = text::read_bytes(path, LIMIT).and_then(|bytes| text::decode_commented(&bytes));
-    parse(path, &text.map_err(|error| in_file(path, format!("cannot be read: {error}")))?)
+pub(super) fn read(path: &Path) -> Result<ParsedConfigFile, ConfigError> {
+    let text = text::read_bytes(path, MAX_FILE_BYTES).and_then(|bytes| text::decode_commented(&bytes));
+    parse(path, &text.map_err(|error| file_error(path, format!("cannot be read: {error}")))?)
 }
 
-fn in_file(path: &Path, problem: String) -> ConfigError {
+fn file_error(path: &Path, problem: String) -> ConfigError {
     ConfigError::File { path: path.display().to_string(), problem }
 }
 
-fn parse(path: &Path, source: &str) -> Result<Parsed, ConfigError> {
-    let table = DeTable::parse(source).map_err(|error| in_file(path, syntax_error(source, &error)))?;
+fn parse(path: &Path, source: &str) -> Result<ParsedConfigFile, ConfigError> {
+    let table = DeTable::parse(source).map_err(|error| file_error(path, syntax_error(source, &error)))?;
     let mut parser = Parser { path, source, warnings: Vec::new() };
     if source.trim().is_empty() {
         // A failed command or a truncated copy would otherwise silently drop every setting, including encryption.
@@ -54,10 +54,11 @@ fn parse(path: &Path, source: &str) -> Result<Parsed, ConfigError> {
     }
     let mut values = BTreeMap::new();
     for (key, value) in table.get_ref() {
-        let flag = named(key.get_ref()).ok_or_else(|| unknown(path, key.get_ref(), value.get_ref()))?;
-        values.insert(flag.name, parser.values(flag, value).map_err(|problem| in_file(path, problem))?);
+        let flag = find_flag(key.get_ref())
+            .ok_or_else(|| unknown_key_error(path, key.get_ref(), value.get_ref()))?;
+        values.insert(flag.name, parser.values(flag, value).map_err(|problem| file_error(path, problem))?);
     }
-    Ok(Parsed { values, warnings: parser.warnings })
+    Ok(ParsedConfigFile { values, warnings: parser.warnings })
 }
 
 /// Describes a syntax error by its position and key. The rest of the line is not quoted, because it may hold a secret.
@@ -69,7 +70,7 @@ fn syntax_error(source: &str, error: &toml::de::Error) -> String {
     let line = source[before.len() - start.len()..].lines().next().unwrap_or_default();
     let key =
         line.trim_start().split(|char: char| !char.is_ascii_alphanumeric() && !"-_.".contains(char)).next();
-    let key = key.filter(|key| named(&key.replace('_', "-")).is_some());
+    let key = key.filter(|key| find_flag(&key.replace('_', "-")).is_some());
     let key = key.map(|key| format!(" (`{key}`)")).unwrap_or_default();
     let hint = match after
         .chars()
@@ -89,17 +90,17 @@ fn syntax_error(source: &str, error: &toml::de::Error) -> String {
         }
         _ => String::new(),
     };
-    let message = abridged(error.message().trim_end(), 4 * KEY_SHOWN);
+    let message = abridged(error.message().trim_end(), 4 * MAX_DISPLAYED_KEY_LEN);
     format!("TOML parse error at line {number}, column {column}{key}: {message}{hint}")
 }
 
-fn unknown(path: &Path, key: &str, value: &DeValue<'_>) -> ConfigError {
-    let key = abridged(key, KEY_SHOWN).into_owned();
+fn unknown_key_error(path: &Path, key: &str, value: &DeValue<'_>) -> ConfigError {
+    let key = abridged(key, MAX_DISPLAYED_KEY_LEN).into_owned();
     let names = FLAGS.iter().map(|flag| flag.name);
     let remedy = match (key.as_str(), value) {
         ("config" | "check", _) => "it is a command-line flag only".to_owned(),
         (_, DeValue::Table(_)) => nearest(&key, ["tag", "endpoint"])
-            .map_or_else(|| TABLES.to_owned(), |known| format!("did you mean `{known}`?")),
+            .map_or_else(|| TABLES_HINT.to_owned(), |known| format!("did you mean `{known}`?")),
         _ => nearest(&key, names.clone()).map_or_else(
             || format!("known keys: {}", names.collect::<Vec<_>>().join(", ")),
             |known| format!("did you mean `{known}`?"),
@@ -119,21 +120,26 @@ impl Parser<'_> {
     fn values(&mut self, flag: &Flag, value: &Spanned<DeValue<'_>>) -> Result<Vec<String>, String> {
         let key = flag.name;
         let item = |item: &Spanned<DeValue<'_>>| {
-            self.scalar(item).filter(|_| matches!(flag.takes, Takes::Switch) || !item.get_ref().is_bool())
+            self.scalar(item).filter(|_| matches!(flag.arity, FlagArity::Switch) || !item.get_ref().is_bool())
         };
-        let values: Option<Vec<_>> = match (flag.takes, value.get_ref()) {
-            (Takes::Pairs(..), DeValue::Table(table)) => return self.pairs(flag, "", table),
-            (_, DeValue::Table(_)) => return Err(format!("`{key}` is a table, but {TABLES}")),
-            (Takes::Many(..) | Takes::Pairs(..), DeValue::Array(items)) => items.iter().map(item).collect(),
+        let values: Option<Vec<_>> = match (flag.arity, value.get_ref()) {
+            (FlagArity::Pairs(..), DeValue::Table(table)) => return self.pairs(flag, "", table),
+            (_, DeValue::Table(_)) => return Err(format!("`{key}` is a table, but {TABLES_HINT}")),
+            (FlagArity::Many(..) | FlagArity::Pairs(..), DeValue::Array(items)) => {
+                items.iter().map(item).collect()
+            }
             _ => item(value).map(|text| vec![text]),
         };
-        let values = values.ok_or_else(|| match flag.takes {
-            Takes::Switch => format!("`{key}` must be true or false"),
-            Takes::One(_) => format!("`{key}` must be a single string or number"),
-            Takes::Many(..) => format!("`{key}` must be a string or a list of strings"),
-            Takes::Pairs(..) => format!("`{key}` must be a list of `KEY=VALUE` strings or a table"),
+        let values = values.ok_or_else(|| match flag.arity {
+            FlagArity::Switch => format!("`{key}` must be true or false"),
+            FlagArity::One(_) => format!("`{key}` must be a single string or number"),
+            FlagArity::Many(..) => format!("`{key}` must be a string or a list of strings"),
+            FlagArity::Pairs(..) => format!("`{key}` must be a list of `KEY=VALUE` strings or a table"),
         })?;
-        if !matches!(flag.takes, Takes::Many(_, Split::Comma) | Takes::Pairs(_, Split::Comma)) {
+        if !matches!(
+            flag.arity,
+            FlagArity::Many(_, FlagValueSeparator::Comma) | FlagArity::Pairs(_, FlagValueSeparator::Comma)
+        ) {
             return Ok(values);
         }
         // Commas separate values as on the command line, unless they are part of one, such as a socket path.
@@ -146,9 +152,13 @@ impl Parser<'_> {
         let mut pairs = Vec::new();
         for (key, value) in table {
             // No valid key is this long, and a long prefix would be copied for every key below it.
-            let name = format!("{prefix}{}", abridged(key.get_ref(), KEY_SHOWN));
+            let name = format!("{prefix}{}", abridged(key.get_ref(), MAX_DISPLAYED_KEY_LEN));
             if let DeValue::Table(inner) = value.get_ref() {
-                pairs.extend(self.pairs(flag, &format!("{}.", abridged(&name, KEY_SHOWN)), inner)?);
+                pairs.extend(self.pairs(
+                    flag,
+                    &format!("{}.", abridged(&name, MAX_DISPLAYED_KEY_LEN)),
+                    inner,
+                )?);
                 continue;
             }
             let text = self.scalar(value);
@@ -170,13 +180,13 @@ impl Parser<'_> {
         at: usize,
         value: Option<&str>,
     ) -> Result<(), String> {
-        let Some(setting) = named(&key.to_lowercase().replace('_', "-")) else { return Ok(()) };
+        let Some(setting) = find_flag(&key.to_lowercase().replace('_', "-")) else { return Ok(()) };
         let before = self.source[..at].trim_end_matches([' ', '\t']);
         // Inline tables and dotted keys name their table on the same line, so they are deliberate.
         if !before.ends_with('\n') {
             return Ok(());
         }
-        let (name, is_protective) = (table.name, is_protective(setting));
+        let (name, is_protective) = (table.name, is_safety_critical(setting));
         let message = || {
             format!(
                 "line {}: `{key}` is below a [{name}] header, so it is read as part of `{name}` and not as a setting; \
@@ -214,7 +224,7 @@ impl Parser<'_> {
 }
 
 /// Returns true if ignoring the setting would disable encryption or authentication, or allow a second cluster.
-fn is_protective(setting: &Flag) -> bool {
+fn is_safety_critical(setting: &Flag) -> bool {
     setting.name.ends_with("-file") || matches!(setting.name, "require-encryption" | "join-only" | "founders")
 }
 
@@ -227,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_flags_lists_repeat_and_tables_are_pairs() {
+    fn maps_keys_arrays_and_tables_to_flag_values() {
         let values = parsed(
             "cluster = 'blue'\nbootstrap-expect = 3\nhttp = ['127.0.0.1:1', 'unix:/x']\njoin = 'a'\n\
              endpoint = ['raft=:5001']\n[tag]\nzone = 'a'\nrack = 7\n",
@@ -245,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn values_keep_their_meaning() {
+    fn converts_toml_values_without_changing_meaning() {
         for (text, flag, expected) in [
             (
                 "[tag]\nssd = true\nv = 1.10\nw = 2024-01-02\nx = 0x10",
@@ -263,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_below_a_table_header_is_reported() {
+    fn reports_setting_misplaced_below_table_header() {
         let outcome = |text: &str| match parse(Path::new("agent.toml"), text) {
             Ok(parsed) => ("accepted", parsed.warnings.concat()),
             Err(error) => ("rejected", error.to_string()),
@@ -300,8 +310,8 @@ mod tests {
             ("cluster = “hush”", "U+201C"),
             ("{\"cluster\": \"hush\"}", "not JSON"),
             ("cluster: hush", "not YAML"),
-            ("[agent]\ncluster = 'hush'", TABLES),
-            ("[server]\nkind = 'hush'", TABLES),
+            ("[agent]\ncluster = 'hush'", TABLES_HINT),
+            ("[server]\nkind = 'hush'", TABLES_HINT),
             ("[tags]\nzone = 'hush'", "did you mean `tag`?"),
             ("[tag]\nzones = ['hush']", "`tag.zones` must be one value"),
         ] {
@@ -311,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_key_names_the_nearest_one() {
+    fn suggests_correction_for_unknown_key() {
         assert_eq!(
             parsed("bootstrap_expect = 3"),
             Err("agent.toml: unknown key `bootstrap_expect`: did you mean `bootstrap-expect`?".to_owned())
@@ -323,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_shape_says_what_is_expected() {
+    fn type_error_names_the_expected_type() {
         assert_eq!(
             parsed("cluster = ['a', 'b']"),
             Err("--config agent.toml: `cluster` must be a single string or number".to_owned())

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use chronik_providers::text::abridged;
 
-use super::{draft::Draft, error::ConfigError};
-use crate::{choice::Choice as _, servers::Kind};
+use super::{draft::ConfigBuilder, error::ConfigError};
+use crate::{choice::StringEnum as _, servers::Kind};
 
 /// Length limit of a value, and of the problem with it, in an error message.
-const SHOWN_MAX: usize = 400;
+const MAX_DISPLAYED_LEN: usize = 400;
 
 /// The definition of one setting: its name, its help text, and functions to parse and display its value.
 #[derive(Debug)]
@@ -16,34 +16,34 @@ pub struct Flag {
     /// The name on the command line, without the dashes, and the key in the file.
     pub name: &'static str,
     /// The number and form of the values that the flag accepts.
-    pub(super) takes: Takes,
+    pub(super) arity: FlagArity,
     /// The help text, without the default. `{server_kinds}` is replaced by the names in the server registry.
     pub(super) help: &'static str,
-    /// A description of the default for the help text. If `None`, the value in `Draft::default()` is shown, if any.
+    /// A description of the default for the help text. If `None`, the value in `ConfigBuilder::default()` is shown, if any.
     pub(super) default: Option<&'static str>,
     /// A function that parses the raw values and stores the result in the draft.
-    pub(super) set: fn(&mut Draft, &Given) -> Result<(), ConfigError>,
+    pub(super) set: fn(&mut ConfigBuilder, &RawFlagValues) -> Result<(), ConfigError>,
     /// A function that formats the value in command-line syntax, with secrets masked. Its result is empty if the flag
     /// is unset.
-    pub(super) show: fn(&Draft) -> Vec<String>,
+    pub(super) show: fn(&ConfigBuilder) -> Vec<String>,
 }
 
 /// The number and form of a flag's values, with the placeholder shown in the help text.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Takes {
+pub(super) enum FlagArity {
     /// `true` or `false`; on the command line the value may be left out.
     Switch,
     /// A single value.
     One(&'static str),
     /// A list of values.
-    Many(&'static str, Split),
+    Many(&'static str, FlagValueSeparator),
     /// A list of `KEY=VALUE` pairs, which may also be a table in the config file.
-    Pairs(&'static str, Split),
+    Pairs(&'static str, FlagValueSeparator),
 }
 
 /// The separator between multiple values in one string.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Split {
+pub(super) enum FlagValueSeparator {
     /// A comma, on the command line and in the environment.
     Comma,
     /// The given character, outside quotes and only in the environment variable. On the command line the flag is
@@ -59,27 +59,27 @@ impl Flag {
 
     /// Returns the default as shown in the help text, or `None` if there is none to show.
     pub fn default(&self) -> Option<String> {
-        let value = || Some(self.show(&Draft::default()).join(",")).filter(|value| !value.is_empty());
+        let value = || Some(self.show(&ConfigBuilder::default()).join(",")).filter(|value| !value.is_empty());
         self.default.map(str::to_owned).or_else(value)
     }
 
     /// Formats this flag's value in `draft` in command-line syntax, with secrets masked. The result is empty if the
     /// flag is unset.
-    pub fn show(&self, draft: &Draft) -> Vec<String> {
+    pub fn show(&self, draft: &ConfigBuilder) -> Vec<String> {
         (self.show)(draft)
     }
 
     /// Returns true if `values` are valid for this flag.
     pub(super) fn accepts(&self, values: &[String]) -> bool {
-        let given = Given { flag: self.name, values: values.to_vec(), origin: Origin::Flag };
-        (self.set)(&mut Draft::default(), &given).is_ok()
+        let given = RawFlagValues { flag: self.name, values: values.to_vec(), origin: Origin::Flag };
+        (self.set)(&mut ConfigBuilder::default(), &given).is_ok()
     }
 
     /// Returns the value's placeholder in the help text.
     pub(super) fn value_name(&self) -> &'static str {
-        match self.takes {
-            Takes::Switch => "true|false",
-            Takes::One(name) | Takes::Many(name, _) | Takes::Pairs(name, _) => name,
+        match self.arity {
+            FlagArity::Switch => "true|false",
+            FlagArity::One(name) | FlagArity::Many(name, _) | FlagArity::Pairs(name, _) => name,
         }
     }
 
@@ -112,7 +112,7 @@ pub enum Origin {
 
 /// The raw values given for one flag, all from the same source.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Given {
+pub struct RawFlagValues {
     /// The flag's name.
     pub(super) flag: &'static str,
     /// The values, as written.
@@ -121,33 +121,33 @@ pub struct Given {
     pub origin: Origin,
 }
 
-impl Given {
+impl RawFlagValues {
     /// Parses a single value and stores it in `place`.
-    pub(super) fn one<T>(
+    pub(super) fn store_one<T>(
         &self,
         place: &mut T,
         parse: impl Fn(&str) -> Result<T, String>,
     ) -> Result<(), ConfigError> {
-        self.all(parse)?.into_iter().for_each(|value| *place = value);
+        self.parse_all(parse)?.into_iter().for_each(|value| *place = value);
         Ok(())
     }
 
     /// Parses a single value and stores it in the optional setting `place`.
-    pub(super) fn some<T>(
+    pub(super) fn store_optional<T>(
         &self,
         place: &mut Option<T>,
         parse: impl Fn(&str) -> Result<T, String>,
     ) -> Result<(), ConfigError> {
-        self.one(place, |text| parse(text).map(Some))
+        self.store_one(place, |text| parse(text).map(Some))
     }
 
     /// Parses all values and stores them in `place`. An empty list, which the config file allows, keeps the default.
-    pub(super) fn many<T>(
+    pub(super) fn store_many<T>(
         &self,
         place: &mut Vec<T>,
         parse: impl Fn(&str) -> Result<T, String>,
     ) -> Result<(), ConfigError> {
-        let values = self.all(parse)?;
+        let values = self.parse_all(parse)?;
         if !values.is_empty() {
             *place = values;
         }
@@ -155,14 +155,17 @@ impl Given {
     }
 
     /// Parses all values, and fails at the first invalid one.
-    pub(super) fn all<T>(&self, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, ConfigError> {
+    pub(super) fn parse_all<T>(
+        &self,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Vec<T>, ConfigError> {
         let parsed = self.values.iter().map(|value| {
             let parsed = parse(value).or_else(|problem| parse_leniently(value, &parse).ok_or(problem));
             parsed.map_err(|problem| ConfigError::Value {
                 flag: self.flag,
-                value: abridged(value, SHOWN_MAX).into_owned(),
+                value: abridged(value, MAX_DISPLAYED_LEN).into_owned(),
                 origin: self.origin(),
-                problem: abridged(&problem, SHOWN_MAX).into_owned(),
+                problem: abridged(&problem, MAX_DISPLAYED_LEN).into_owned(),
             })
         });
         parsed.collect()

@@ -7,315 +7,315 @@ use chronik_providers::Spec;
 
 use super::{
     choices::{LogFormat, Profile},
-    draft::Draft,
+    draft::ConfigBuilder,
     error::ConfigError,
     flag::{
-        Split::{Comma, InVariable},
-        Takes,
+        FlagArity,
+        FlagValueSeparator::{Comma, InVariable},
     },
     value,
 };
 use crate::{
-    bootstrap::{NoFounders, SeedGate},
-    choice::Choice,
+    bootstrap::{InvalidFounderCount, SeedGate},
+    choice::StringEnum,
     node::{NodeId, Role},
     notice::EventName,
     servers::Kind,
 };
 
-pub use super::flag::{Flag, Given, Origin};
+pub use super::flag::{Flag, Origin, RawFlagValues};
 pub use crate::compat::config_flags::*;
 
 /// Every setting, in the order of the help text.
 pub const FLAGS: &[Flag] = &[
     Flag {
         name: "retry-join",
-        takes: Takes::Many("SPEC", InVariable(';')),
+        arity: FlagArity::Many("SPEC", InVariable(';')),
         help: "Where to discover other agents, polled indefinitely: `provider=NAME key=value…` or a list of \
                addresses. Repeatable; separate values in the environment variable with `;`",
         default: None,
         set: set_retry_join,
-        show: |draft| texts(&draft.retry_join),
+        show: |draft| to_strings(&draft.retry_join),
     },
     Flag {
         name: "join",
-        takes: Takes::Many("ADDR", Comma),
+        arity: FlagArity::Many("ADDR", Comma),
         help: "Addresses of other agents, comma-separated: short for a static --retry-join. Repeatable",
         default: None,
-        set: |draft, given| given.many(&mut draft.join, value::seed_addr),
-        show: |draft| texts(&draft.join),
+        set: |draft, given| given.store_many(&mut draft.join, value::seed_addr),
+        show: |draft| to_strings(&draft.join),
     },
     Flag {
         name: "bootstrap-expect",
-        takes: Takes::One("N"),
+        arity: FlagArity::One("N"),
         help: "Number of servers that bootstrap the cluster. An agent with --join-only or --cluster-id never \
                bootstraps, even if this is set, so all agents can share one configuration",
         default: Some("unset, never bootstrap"),
-        set: |draft, given| given.some(&mut draft.bootstrap_expect, value::count),
-        show: |draft| texts(draft.bootstrap_expect),
+        set: |draft, given| given.store_optional(&mut draft.bootstrap_expect, value::count),
+        show: |draft| to_strings(draft.bootstrap_expect),
     },
     Flag {
         name: "founders",
-        takes: Takes::Many("ID", Comma),
+        arity: FlagArity::Many("ID", Comma),
         help: "Bootstrap the cluster with exactly these nodes, instead of any --bootstrap-expect servers. Use the \
                node ids that `members` lists",
         default: None,
         set: set_founders,
-        show: |draft| texts(draft.founders.iter().flat_map(|founders| founders.ids())),
+        show: |draft| to_strings(draft.founders.iter().flat_map(|founders| founders.ids())),
     },
     Flag {
         name: "cluster-id",
-        takes: Takes::One("ID"),
+        arity: FlagArity::One("ID"),
         help: "Join only the cluster with this id; never bootstrap",
         default: Some("any, or bootstrap one"),
-        set: |draft, given| given.some(&mut draft.cluster_id, value::rule),
-        show: |draft| texts(draft.cluster_id),
+        set: |draft, given| given.store_optional(&mut draft.cluster_id, value::parse_validated),
+        show: |draft| to_strings(draft.cluster_id),
     },
     Flag {
         name: "join-only",
-        takes: Takes::Switch,
+        arity: FlagArity::Switch,
         help: "Only join a cluster that other agents bootstrap; never bootstrap",
         default: None,
-        set: |draft, given| given.one(&mut draft.join_only, value::truth),
-        show: |draft| texts(draft.join_only.then_some(true)),
+        set: |draft, given| given.store_one(&mut draft.join_only, value::parse_bool),
+        show: |draft| to_strings(draft.join_only.then_some(true)),
     },
     Flag {
         name: "seed-gate",
-        takes: Takes::One("GATE"),
+        arity: FlagArity::One("GATE"),
         help: "What to do if a discovered seed address does not respond: `patient` bootstraps without it after a \
                timeout, `strict` waits indefinitely",
         default: None,
-        set: |draft, given| given.one(&mut draft.seed_gate, value::seed_gate),
+        set: |draft, given| given.store_one(&mut draft.seed_gate, value::seed_gate),
         show: |draft| match draft.seed_gate {
-            SeedGate::Patient => texts(["patient"]),
-            SeedGate::Strict => texts(["strict"]),
+            SeedGate::Patient => to_strings(["patient"]),
+            SeedGate::Strict => to_strings(["strict"]),
         },
     },
     Flag {
         name: "role",
-        takes: Takes::One("ROLE"),
+        arity: FlagArity::One("ROLE"),
         help: "`server`, or `observer`: gossips and answers queries, but never votes",
         default: None,
-        set: |draft, given| given.one(&mut draft.role, value::choice),
-        show: |draft| texts([draft.role.word()]),
+        set: |draft, given| given.store_one(&mut draft.role, value::choice),
+        show: |draft| to_strings([draft.role.word()]),
     },
     Flag {
         name: "cluster",
-        takes: Takes::One("NAME"),
+        arity: FlagArity::One("NAME"),
         help: "Cluster name. Agents with different cluster names never merge",
         default: None,
-        set: |draft, given| given.one(&mut draft.cluster, value::rule),
-        show: |draft| texts([&draft.cluster]),
+        set: |draft, given| given.store_one(&mut draft.cluster, value::parse_validated),
+        show: |draft| to_strings([&draft.cluster]),
     },
     Flag {
         name: "node-name",
-        takes: Takes::One("NAME"),
+        arity: FlagArity::One("NAME"),
         help: "Human-readable name of this node; should be unique",
         default: Some("the host's name"),
-        set: |draft, given| given.some(&mut draft.node_name, value::rule),
-        show: |draft| texts(&draft.node_name),
+        set: |draft, given| given.store_optional(&mut draft.node_name, value::parse_validated),
+        show: |draft| to_strings(&draft.node_name),
     },
     Flag {
         name: "endpoint",
-        takes: Takes::Pairs("NAME=[HOST]:PORT", Comma),
+        arity: FlagArity::Pairs("NAME=[HOST]:PORT", Comma),
         help: "An address of the local server to publish, such as `raft=:5001`; the host defaults to the advertised \
                address. Repeatable",
         default: None,
-        set: |draft, given| given.many(&mut draft.endpoints, value::endpoint),
-        show: |draft| texts(&draft.endpoints),
+        set: |draft, given| given.store_many(&mut draft.endpoints, value::endpoint),
+        show: |draft| to_strings(&draft.endpoints),
     },
     Flag {
         name: "server",
-        takes: Takes::One("KIND[=URL]|hooks=DIR"),
+        arity: FlagArity::One("KIND[=URL]|hooks=DIR"),
         help: "Kind and URL of the local server. The kinds are {server_kinds}; `hooks` runs programs in a directory. \
                The agent then publishes the server's endpoints and polls it for its members",
         default: Some("none: the server reports its own state"),
-        set: |draft, given| given.some(&mut draft.server, str::parse),
-        show: |draft| texts(&draft.server),
+        set: |draft, given| given.store_optional(&mut draft.server, str::parse),
+        show: |draft| to_strings(&draft.server),
     },
     Flag {
         name: "server-ca-file",
-        takes: Takes::One("FILE"),
+        arity: FlagArity::One("FILE"),
         help: "CA certificates (PEM) that verify the local server, if --server has an https URL",
         default: None,
-        set: |draft, given| given.some(&mut draft.server_tls.ca, value::file_name),
-        show: |draft| texts(draft.server_tls.ca.iter().map(|path| path.display())),
+        set: |draft, given| given.store_optional(&mut draft.server_tls.ca, value::file_name),
+        show: |draft| to_strings(draft.server_tls.ca.iter().map(|path| path.display())),
     },
     Flag {
         name: "server-cert-file",
-        takes: Takes::One("FILE"),
+        arity: FlagArity::One("FILE"),
         help: "Client certificate (PEM), with its chain, that the agent presents to the local server",
         default: None,
-        set: |draft, given| given.some(&mut draft.server_tls.cert, value::file_name),
-        show: |draft| texts(draft.server_tls.cert.iter().map(|path| path.display())),
+        set: |draft, given| given.store_optional(&mut draft.server_tls.cert, value::file_name),
+        show: |draft| to_strings(draft.server_tls.cert.iter().map(|path| path.display())),
     },
     Flag {
         name: "server-key-file",
-        takes: Takes::One("FILE"),
+        arity: FlagArity::One("FILE"),
         help: "Private key (PEM) for --server-cert-file",
         default: None,
-        set: |draft, given| given.some(&mut draft.server_tls.key, value::file_name),
-        show: |draft| texts(draft.server_tls.key.iter().map(|path| path.display())),
+        set: |draft, given| given.store_optional(&mut draft.server_tls.key, value::file_name),
+        show: |draft| to_strings(draft.server_tls.key.iter().map(|path| path.display())),
     },
     Flag {
         name: "server-secret-file",
-        takes: Takes::One("FILE"),
+        arity: FlagArity::One("FILE"),
         help: "File containing the local server's admin credential. It must be private (mode 0600 or 0640)",
         default: None,
-        set: |draft, given| given.some(&mut draft.server_tls.secret, value::file_name),
-        show: |draft| texts(draft.server_tls.secret.iter().map(|path| path.display())),
+        set: |draft, given| given.store_optional(&mut draft.server_tls.secret, value::file_name),
+        show: |draft| to_strings(draft.server_tls.secret.iter().map(|path| path.display())),
     },
     Flag {
         name: "voters",
-        takes: Takes::One("N"),
+        arity: FlagArity::One("N"),
         help: "Maximum number of voters, an odd number. Applies if the agents manage the server's membership \
                (--server); additional servers run as non-voters, or wait",
         default: Some("all, or the bootstrap count if non-voters are not supported"),
-        set: |draft, given| given.some(&mut draft.voters, value::voters),
-        show: |draft| texts(draft.voters),
+        set: |draft, given| given.store_optional(&mut draft.voters, value::voters),
+        show: |draft| to_strings(draft.voters),
     },
     Flag {
         name: "replace-failed",
-        takes: Takes::One("DURATION|never"),
+        arity: FlagArity::One("DURATION|never"),
         help: "How long a voter must be down before a standby server replaces it",
         default: Some("10m; never for Chronik"),
-        set: |draft, given| given.some(&mut draft.replace_failed, str::parse),
-        show: |draft| texts(draft.replace_failed),
+        set: |draft, given| given.store_optional(&mut draft.replace_failed, str::parse),
+        show: |draft| to_strings(draft.replace_failed),
     },
     Flag {
         name: "tag",
-        takes: Takes::Pairs("KEY=VALUE", InVariable(',')),
+        arity: FlagArity::Pairs("KEY=VALUE", InVariable(',')),
         help: "Free-form metadata to publish to other agents. Repeatable; separate values in the environment variable \
                with `,`",
         default: None,
         set: set_tags,
-        show: |draft| texts(draft.tags.iter().map(|(key, value)| format!("{key}={value}"))),
+        show: |draft| to_strings(draft.tags.iter().map(|(key, value)| format!("{key}={value}"))),
     },
     Flag {
         name: "bind",
-        takes: Takes::One("ADDR[:PORT]"),
+        arity: FlagArity::One("ADDR[:PORT]"),
         help: "Listen address for gossip, UDP and TCP on the same port",
         default: None,
-        set: |draft, given| given.one(&mut draft.bind, value::bind),
-        show: |draft| texts([draft.bind]),
+        set: |draft, given| given.store_one(&mut draft.bind, value::bind),
+        show: |draft| to_strings([draft.bind]),
     },
     Flag {
         name: "advertise",
-        takes: Takes::One("ADDR[:PORT]"),
+        arity: FlagArity::One("ADDR[:PORT]"),
         help: "Address advertised to other agents; an interface (`eth0`) or network (`10.0.0.0/8`) selects this \
                host's first address on it",
         default: Some("detected automatically, and logged"),
-        set: |draft, given| given.some(&mut draft.advertise, value::advertise),
-        show: |draft| texts(&draft.advertise),
+        set: |draft, given| given.store_optional(&mut draft.advertise, value::advertise),
+        show: |draft| to_strings(&draft.advertise),
     },
     Flag {
         name: "http",
-        takes: Takes::Many("ADDR:PORT|unix:PATH", Comma),
+        arity: FlagArity::Many("ADDR:PORT|unix:PATH", Comma),
         help: "Where the local API listens. Repeatable",
         default: None,
-        set: |draft, given| given.many(&mut draft.http, value::http),
+        set: |draft, given| given.store_many(&mut draft.http, value::http),
         show: |draft| {
-            texts(draft.http.iter().map(|at| at.to_string().trim_start_matches("http://").to_owned()))
+            to_strings(draft.http.iter().map(|at| at.to_string().trim_start_matches("http://").to_owned()))
         },
     },
     Flag {
         name: "http-allow-host",
-        takes: Takes::Many("NAME", Comma),
+        arity: FlagArity::Many("NAME", Comma),
         help: "Additional host name that the local API accepts in requests, such as the one that a metrics collector \
                uses. Repeatable",
         default: None,
-        set: |draft, given| given.many(&mut draft.http_allow_hosts, value::web_host),
-        show: |draft| texts(&draft.http_allow_hosts),
+        set: |draft, given| given.store_many(&mut draft.http_allow_hosts, value::web_host),
+        show: |draft| to_strings(&draft.http_allow_hosts),
     },
     Flag {
         name: "http-token-file",
-        takes: Takes::One("FILE"),
+        arity: FlagArity::One("FILE"),
         help: "File containing the API token on one line. Write requests require the token; if --http is not a \
                loopback address, so do reads, except /livez and /readyz",
         default: Some("none; any local user can make changes"),
-        set: |draft, given| given.some(&mut draft.http_token_file, value::file_name),
-        show: |draft| texts(draft.http_token_file.iter().map(|path| path.display())),
+        set: |draft, given| given.store_optional(&mut draft.http_token_file, value::file_name),
+        show: |draft| to_strings(draft.http_token_file.iter().map(|path| path.display())),
     },
     Flag {
         name: "state-dir",
-        takes: Takes::One("DIR"),
+        arity: FlagArity::One("DIR"),
         help: "Directory for the agent's identity and persistent state",
         default: Some("/var/lib/chronik-agent as root, else $XDG_STATE_HOME/chronik-agent"),
-        set: |draft, given| given.some(&mut draft.state_dir, value::directory),
-        show: |draft| texts(draft.state_dir.iter().map(|path| path.display())),
+        set: |draft, given| given.store_optional(&mut draft.state_dir, value::directory),
+        show: |draft| to_strings(draft.state_dir.iter().map(|path| path.display())),
     },
     Flag {
         name: "encrypt-key-file",
-        takes: Takes::One("FILE"),
+        arity: FlagArity::One("FILE"),
         help: "File of gossip encryption keys from `keygen`, one per line: the first encrypts, all decrypt. Reloaded \
                when it changes and on SIGHUP",
         default: Some("not encrypted"),
-        set: |draft, given| given.some(&mut draft.encrypt_key_file, value::file_name),
-        show: |draft| texts(draft.encrypt_key_file.iter().map(|path| path.display())),
+        set: |draft, given| given.store_optional(&mut draft.encrypt_key_file, value::file_name),
+        show: |draft| to_strings(draft.encrypt_key_file.iter().map(|path| path.display())),
     },
     Flag {
         name: "require-encryption",
-        takes: Takes::Switch,
+        arity: FlagArity::Switch,
         help: "Refuse to start without --encrypt-key-file",
         default: None,
-        set: |draft, given| given.one(&mut draft.require_encryption, value::truth),
-        show: |draft| texts(draft.require_encryption.then_some(true)),
+        set: |draft, given| given.store_one(&mut draft.require_encryption, value::parse_bool),
+        show: |draft| to_strings(draft.require_encryption.then_some(true)),
     },
     Flag {
         name: "profile",
-        takes: Takes::One("PROFILE"),
+        arity: FlagArity::One("PROFILE"),
         help: "Protocol timing: `local`, `lan` or `wan`",
         default: None,
-        set: |draft, given| given.one(&mut draft.profile, value::choice),
-        show: |draft| texts([draft.profile.word()]),
+        set: |draft, given| given.store_one(&mut draft.profile, value::choice),
+        show: |draft| to_strings([draft.profile.word()]),
     },
     Flag {
         name: "reap-failed",
-        takes: Takes::One("DURATION"),
+        arity: FlagArity::One("DURATION"),
         help: "How long a failed member stays in the member list; use the same value on every node",
         default: None,
-        set: |draft, given| given.one(&mut draft.reap_failed, str::parse),
-        show: |draft| texts([draft.reap_failed]),
+        set: |draft, given| given.store_one(&mut draft.reap_failed, str::parse),
+        show: |draft| to_strings([draft.reap_failed]),
     },
     Flag {
         name: "reap-left",
-        takes: Takes::One("DURATION"),
+        arity: FlagArity::One("DURATION"),
         help: "How long a member that has left stays in the member list; use the same value on every node",
         default: None,
-        set: |draft, given| given.one(&mut draft.reap_left, str::parse),
-        show: |draft| texts([draft.reap_left]),
+        set: |draft, given| given.store_one(&mut draft.reap_left, str::parse),
+        show: |draft| to_strings([draft.reap_left]),
     },
     Flag {
         name: "log-format",
-        takes: Takes::One("FORMAT"),
+        arity: FlagArity::One("FORMAT"),
         help: "Logs on standard error: `text` or `json`",
         default: None,
-        set: |draft, given| given.one(&mut draft.log_format, value::choice),
-        show: |draft| texts([draft.log_format.word()]),
+        set: |draft, given| given.store_one(&mut draft.log_format, value::choice),
+        show: |draft| to_strings([draft.log_format.word()]),
     },
     Flag {
         name: "log-level",
-        takes: Takes::One("LEVEL"),
+        arity: FlagArity::One("LEVEL"),
         help: "`error`, `warn`, `info`, `debug`, `trace`, `off`, or directives such as `info,chronik_agent=debug`",
         default: None,
-        set: |draft, given| given.one(&mut draft.log_level, value::log_level),
-        show: |draft| texts([&draft.log_level]),
+        set: |draft, given| given.store_one(&mut draft.log_level, value::log_level),
+        show: |draft| to_strings([&draft.log_level]),
     },
     Flag {
         name: "on",
-        takes: Takes::Many("EVENT=CMD", InVariable(';')),
+        arity: FlagArity::Many("EVENT=CMD", InVariable(';')),
         help: "Shell command to run on each event of this kind, such as `quorum-lost=/usr/local/bin/page`; it \
                receives the event as one line of JSON on standard input. Repeatable; separate values in the \
                environment variable with `;`",
         default: None,
-        set: |draft, given| given.many(&mut draft.reactions, str::parse),
-        show: |draft| texts(&draft.reactions),
+        set: |draft, given| given.store_many(&mut draft.reactions, str::parse),
+        show: |draft| to_strings(&draft.reactions),
     },
 ];
 
 /// Returns the values that a flag accepts, or an empty list if they are not a fixed set.
 pub fn words(name: &str) -> Vec<&'static str> {
-    fn all<T: Choice>() -> Vec<&'static str> {
+    fn all<T: StringEnum>() -> Vec<&'static str> {
         T::ALL.iter().map(|choice| choice.word()).collect()
     }
     match name {
@@ -351,16 +351,16 @@ pub(super) fn heading(name: &str) -> &'static str {
 }
 
 /// Looks up a flag by name.
-pub(super) fn named(name: &str) -> Option<&'static Flag> {
+pub(super) fn find_flag(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
 }
 
-fn texts<T: ToString>(values: impl IntoIterator<Item = T>) -> Vec<String> {
+fn to_strings<T: ToString>(values: impl IntoIterator<Item = T>) -> Vec<String> {
     values.into_iter().map(|value| value.to_string()).collect()
 }
 
 /// Parses the `--retry-join` specs. An error gives a spec's position instead of its text, which may contain secrets.
-fn set_retry_join(draft: &mut Draft, given: &Given) -> Result<(), ConfigError> {
+fn set_retry_join(draft: &mut ConfigBuilder, given: &RawFlagValues) -> Result<(), ConfigError> {
     let spec = |(number, text): (usize, &String)| {
         Spec::parse(text).map_err(|error| ConfigError::Spec { number, origin: given.origin(), error })
     };
@@ -368,9 +368,9 @@ fn set_retry_join(draft: &mut Draft, given: &Given) -> Result<(), ConfigError> {
     Ok(())
 }
 
-fn set_founders(draft: &mut Draft, given: &Given) -> Result<(), ConfigError> {
+fn set_founders(draft: &mut ConfigBuilder, given: &RawFlagValues) -> Result<(), ConfigError> {
     let mut founders = BTreeSet::new();
-    for id in given.all(|id| value::rule::<NodeId>(id.trim()))? {
+    for id in given.parse_all(|id| value::parse_validated::<NodeId>(id.trim()))? {
         if !founders.insert(id) {
             let problem = format!("--founders {id} is given twice; name each founder once");
             return Err(ConfigError::Together(problem));
@@ -379,13 +379,13 @@ fn set_founders(draft: &mut Draft, given: &Given) -> Result<(), ConfigError> {
     if founders.is_empty() {
         return Ok(());
     }
-    let refused = |error: NoFounders| ConfigError::Together(format!("--founders: {error}"));
+    let refused = |error: InvalidFounderCount| ConfigError::Together(format!("--founders: {error}"));
     draft.founders = Some(founders.try_into().map_err(refused)?);
     Ok(())
 }
 
-fn set_tags(draft: &mut Draft, given: &Given) -> Result<(), ConfigError> {
-    for (key, value) in given.all(value::tag)? {
+fn set_tags(draft: &mut ConfigBuilder, given: &RawFlagValues) -> Result<(), ConfigError> {
+    for (key, value) in given.parse_all(value::tag)? {
         if draft.tags.contains_key(&key) {
             return Err(ConfigError::Together(format!(
                 "--tag {key}={value}: `{key}` is given twice; give each tag one value"
@@ -441,40 +441,47 @@ mod tests {
     ];
 
     #[test]
-    fn every_flag_shows_what_it_is_set_to_and_sets_nothing_else() {
+    fn every_flag_round_trips_and_sets_only_its_own_field() {
         let names: Vec<_> = FLAGS.iter().map(|flag| flag.name).collect();
         assert_eq!(names, SAMPLES.iter().map(|(name, _)| *name).collect::<Vec<_>>());
         for (flag, (_, sample)) in FLAGS.iter().zip(SAMPLES) {
-            let mut draft = Draft::default();
-            let given = Given { flag: flag.name, values: texts(*sample), origin: Origin::Flag };
+            let mut draft = ConfigBuilder::default();
+            let given = RawFlagValues { flag: flag.name, values: to_strings(*sample), origin: Origin::Flag };
             (flag.set)(&mut draft, &given).unwrap();
             assert_eq!(flag.show(&draft), *sample, "{}", flag.name);
-            assert_ne!(flag.show(&Draft::default()), *sample, "{} has a sample like its default", flag.name);
+            assert_ne!(
+                flag.show(&ConfigBuilder::default()),
+                *sample,
+                "{} has a sample like its default",
+                flag.name
+            );
             for other in FLAGS.iter().filter(|other| other.name != flag.name) {
                 let changed = format!("{} changes {}", flag.name, other.name);
-                assert_eq!(other.show(&draft), other.show(&Draft::default()), "{changed}");
+                assert_eq!(other.show(&draft), other.show(&ConfigBuilder::default()), "{changed}");
             }
         }
     }
 
     #[test]
-    fn an_empty_list_leaves_the_default() {
-        for flag in FLAGS.iter().filter(|flag| matches!(flag.takes, Takes::Many(..) | Takes::Pairs(..))) {
-            let mut draft = Draft::default();
-            let given = Given { flag: flag.name, values: Vec::new(), origin: Origin::Flag };
+    fn empty_list_keeps_the_default() {
+        for flag in
+            FLAGS.iter().filter(|flag| matches!(flag.arity, FlagArity::Many(..) | FlagArity::Pairs(..)))
+        {
+            let mut draft = ConfigBuilder::default();
+            let given = RawFlagValues { flag: flag.name, values: Vec::new(), origin: Origin::Flag };
             (flag.set)(&mut draft, &given).unwrap();
-            assert_eq!(flag.show(&draft), flag.show(&Draft::default()), "{}", flag.name);
+            assert_eq!(flag.show(&draft), flag.show(&ConfigBuilder::default()), "{}", flag.name);
         }
     }
 
     #[test]
     fn defaults_are_shown_in_the_help() {
-        let help = |name: &str| named(name).unwrap().help();
+        let help = |name: &str| find_flag(name).unwrap().help();
         assert!(help("bind").ends_with("on the same port [default: 0.0.0.0:7946]"));
         assert!(help("http").ends_with(" [default: 127.0.0.1:7947]"));
         assert!(help("log-level").ends_with(" [default: info]"));
         assert!(help("node-name").ends_with(" [default: the host's name]"));
         assert!(!help("join-only").contains("default") && !help("tag").contains("default"));
-        assert_eq!(named("retry-join").unwrap().variable(), "CHRONIK_AGENT_RETRY_JOIN");
+        assert_eq!(find_flag("retry-join").unwrap().variable(), "CHRONIK_AGENT_RETRY_JOIN");
     }
 }

@@ -1,8 +1,8 @@
 //! Applies a reloaded configuration. Some settings take effect immediately; the rest need a restart.
 
 use super::{
-    Config, admission, change::Change, draft::Draft, error::ConfigError, flags::FLAGS, replace_failed,
-    retry_join, rules,
+    Config, admission, change::Change, draft::ConfigBuilder, error::ConfigError, flags::FLAGS,
+    replace_failed, retry_join, rules,
 };
 
 impl Config {
@@ -28,13 +28,13 @@ impl Config {
         let mut changes = Vec::new();
         for flag in FLAGS {
             let [was, used, now] = [&self.draft, &draft, &next.draft].map(|draft| flag.show(draft));
-            let waits = used != now || has_other_secrets(flag.name, &draft, &next.draft);
+            let waits = used != now || differs_including_secrets(flag.name, &draft, &next.draft);
             if !waits {
                 origins.remove(flag.name);
                 origins
                     .extend(next.origins.get_key_value(flag.name).map(|(flag, from)| (*flag, from.clone())));
             }
-            if was != now || has_other_secrets(flag.name, &self.draft, &next.draft) {
+            if was != now || differs_including_secrets(flag.name, &self.draft, &next.draft) {
                 changes.push(Change { flag: flag.name, was, now, waits });
             }
         }
@@ -53,7 +53,7 @@ impl Config {
 }
 
 /// Returns true if a flag that can contain secrets differs between two drafts, comparing the masked parts too.
-fn has_other_secrets(flag: &str, one: &Draft, other: &Draft) -> bool {
+fn differs_including_secrets(flag: &str, one: &ConfigBuilder, other: &ConfigBuilder) -> bool {
     match flag {
         "retry-join" => one.retry_join != other.retry_join,
         "on" => one.reactions != other.reactions,
@@ -72,13 +72,13 @@ mod tests {
     }
 
     #[test]
-    fn each_difference_is_said_and_only_some_are_followed() {
+    fn reload_reports_all_changes_and_applies_reloadable_ones() {
         let before = config(&[("tag", "zone=a"), ("bind", "10.0.0.1:1"), ("join", "10.0.0.9")]);
         let next = config(&[("tag", "zone=b"), ("bind", "10.0.0.1:2"), ("endpoint", "raft=:5001")]);
         let (followed, changes) = before.follow(&next).unwrap();
-        let said: Vec<String> = changes.iter().map(ToString::to_string).collect();
+        let message: Vec<String> = changes.iter().map(ToString::to_string).collect();
         assert_eq!(
-            said,
+            message,
             [
                 "--join is unset, and was 10.0.0.9:7946",
                 "--endpoint is raft=:5001, and was unset",
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_with_other_arguments_waits_for_a_restart() {
+    fn changed_hook_arguments_require_restart() {
         let before = config(&[("on", "decision=page --team a")]);
         let (followed, changes) = before.follow(&config(&[("on", "decision=page --team b")])).unwrap();
         assert_eq!(changes.iter().map(|change| change.waits).collect::<Vec<_>>(), [true]);
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_go_with_the_values_that_stay_is_refused() {
+    fn rejects_reload_that_conflicts_with_non_reloadable_settings() {
         let before = config(&[("http", "10.0.0.1:1"), ("http-token-file", "/t")]);
         let error = before.follow(&config(&[])).unwrap_err().to_string();
         assert!(error.starts_with("--http 10.0.0.1:1 is not a loopback address"), "{error}");

@@ -11,16 +11,16 @@ use chronik_providers::text::unquoted;
 use clap::{Arg, ArgAction, ArgMatches, Command, ValueHint, parser::ValueSource};
 
 use super::{
-    draft::Draft,
+    draft::ConfigBuilder,
     error::ConfigError,
-    flag::{Flag, Given, Origin, Split, Takes, split_commas, variable},
+    flag::{Flag, FlagArity, FlagValueSeparator, Origin, RawFlagValues, split_commas, variable},
     flags::{FLAGS, heading},
 };
 
 /// The raw values given for each flag. The command line overrides the environment, and both override the config file.
 #[derive(Clone, Default)]
 pub struct Options {
-    given: BTreeMap<&'static str, Given>,
+    given: BTreeMap<&'static str, RawFlagValues>,
     /// `--config`: the path of the config file.
     pub config: Option<PathBuf>,
     /// `--check`: validate the configuration and exit.
@@ -29,7 +29,7 @@ pub struct Options {
 
 impl Options {
     /// Parses every given flag into `draft`, in the order of the flag table.
-    pub(super) fn set(&self, draft: &mut Draft) -> Result<(), ConfigError> {
+    pub(super) fn apply_to(&self, draft: &mut ConfigBuilder) -> Result<(), ConfigError> {
         for flag in FLAGS {
             if let Some(given) = self.given.get(flag.name) {
                 (flag.set)(draft, given)?;
@@ -39,7 +39,7 @@ impl Options {
     }
 
     /// Returns true if any source sets this flag.
-    pub(super) fn is_given(&self, flag: &str) -> bool {
+    pub(super) fn is_set(&self, flag: &str) -> bool {
         self.given.contains_key(flag) || (flag == "config" && self.config.is_some())
     }
 
@@ -52,12 +52,12 @@ impl Options {
     pub(super) fn add_from_file(&mut self, path: &Path, values: BTreeMap<&'static str, Vec<String>>) {
         for (flag, values) in values {
             let origin = Origin::File(path.to_owned());
-            self.given.entry(flag).or_insert(Given { flag, values, origin });
+            self.given.entry(flag).or_insert(RawFlagValues { flag, values, origin });
         }
     }
 
     /// Returns the values given for the flag `name`, and their source.
-    pub fn get(&self, name: &'static str) -> Option<&Given> {
+    pub fn get(&self, name: &'static str) -> Option<&RawFlagValues> {
         self.given.get(name)
     }
 
@@ -68,8 +68,8 @@ impl Options {
     pub fn from_flags<'a>(flags: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let mut options = Self::default();
         for (name, value) in flags {
-            let flag = super::flags::named(name).expect("the caller names a flag in FLAGS").name;
-            let given = Given { flag, values: Vec::new(), origin: Origin::Flag };
+            let flag = super::flags::find_flag(name).expect("the caller names a flag in FLAGS").name;
+            let given = RawFlagValues { flag, values: Vec::new(), origin: Origin::Flag };
             options.given.entry(flag).or_insert(given).values.push(value.to_owned());
         }
         options
@@ -118,21 +118,20 @@ fn arg(flag: &Flag) -> Arg {
         })
         .help_heading(heading(flag.name))
         .help(flag.help());
-    match flag.takes {
-        Takes::Switch => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
-        Takes::One(_) => arg,
-        Takes::Many(_, Split::Comma) | Takes::Pairs(_, Split::Comma) => {
+    match flag.arity {
+        FlagArity::Switch => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
+        FlagArity::One(_) => arg,
+        FlagArity::Many(_, FlagValueSeparator::Comma) | FlagArity::Pairs(_, FlagValueSeparator::Comma) => {
             arg.action(ArgAction::Append).value_delimiter(',')
         }
-        Takes::Many(_, Split::InVariable(_)) | Takes::Pairs(_, Split::InVariable(_)) => {
-            arg.action(ArgAction::Append)
-        }
+        FlagArity::Many(_, FlagValueSeparator::InVariable(_))
+        | FlagArity::Pairs(_, FlagValueSeparator::InVariable(_)) => arg.action(ArgAction::Append),
     }
 }
 
 impl clap::FromArgMatches for Options {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let given = FLAGS.iter().filter_map(|flag| Some((flag.name, given(flag, matches)?)));
+        let given = FLAGS.iter().filter_map(|flag| Some((flag.name, read_raw_values(flag, matches)?)));
         Ok(Self {
             given: given.collect(),
             // An empty environment variable counts as unset, as for the other flags.
@@ -154,31 +153,35 @@ impl clap::FromArgMatches for Options {
 
 /// Returns the raw values for one flag. An empty environment variable counts as unset, because that is what `${NAME:-}`
 /// in a Compose file produces.
-fn given(flag: &Flag, matches: &ArgMatches) -> Option<Given> {
+fn read_raw_values(flag: &Flag, matches: &ArgMatches) -> Option<RawFlagValues> {
     let mut values: Vec<String> = matches.get_many::<String>(flag.name)?.cloned().collect();
     if matches.value_source(flag.name) != Some(ValueSource::EnvVariable) {
         // A script that builds a list often leaves a trailing comma.
-        let is_list = matches!(flag.takes, Takes::Many(_, Split::Comma) | Takes::Pairs(_, Split::Comma));
+        let is_list = matches!(
+            flag.arity,
+            FlagArity::Many(_, FlagValueSeparator::Comma) | FlagArity::Pairs(_, FlagValueSeparator::Comma)
+        );
         if is_list && values.iter().any(|value| !value.trim().is_empty()) {
             values.retain(|value| !value.trim().is_empty());
         }
-        return Some(Given { flag: flag.name, values, origin: Origin::Flag });
+        return Some(RawFlagValues { flag: flag.name, values, origin: Origin::Flag });
     }
     // Undoes clap's split at commas, because `docker run --env-file` keeps the quotes around the whole value.
     let variable = values.join(",");
     let text = unquoted(variable.trim());
-    let values = match flag.takes {
-        Takes::Many(_, Split::InVariable(separator)) | Takes::Pairs(_, Split::InVariable(separator)) => {
-            split_unquoted(text, separator)
+    let values = match flag.arity {
+        FlagArity::Many(_, FlagValueSeparator::InVariable(separator))
+        | FlagArity::Pairs(_, FlagValueSeparator::InVariable(separator)) => split_unquoted(text, separator),
+        FlagArity::Many(_, FlagValueSeparator::Comma) | FlagArity::Pairs(_, FlagValueSeparator::Comma) => {
+            split_commas(text).collect()
         }
-        Takes::Many(_, Split::Comma) | Takes::Pairs(_, Split::Comma) => split_commas(text).collect(),
         // A path keeps its quotes until it is known that no such file exists.
-        Takes::One("FILE" | "DIR") if !text.is_empty() => vec![variable.clone()],
-        Takes::Switch | Takes::One(_) => vec![text.to_owned()],
+        FlagArity::One("FILE" | "DIR") if !text.is_empty() => vec![variable.clone()],
+        FlagArity::Switch | FlagArity::One(_) => vec![text.to_owned()],
     };
     let values = values.iter().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty());
     let values: Vec<String> = values.collect();
-    (!values.is_empty()).then_some(Given { flag: flag.name, values, origin: Origin::Environment })
+    (!values.is_empty()).then_some(RawFlagValues { flag: flag.name, values, origin: Origin::Environment })
 }
 
 /// Splits at `separator` outside of quotes; an unbalanced quote is left for the parser of the value to report.
@@ -209,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn several_values_in_one_variable_are_split_outside_quotes() {
+    fn splits_variable_only_outside_quotes() {
         assert_eq!(split_unquoted(r#"a=1;b="x;\";y";c='z;'"#, ';'), ["a=1", r#"b="x;\";y""#, "c='z;'"]);
         assert_eq!(split_unquoted("a=\"open;b", ';'), ["a=\"open;b"]);
     }

@@ -7,14 +7,14 @@ use crate::notice::EventName;
 
 /// An event hook: a command that runs on every event of one type.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reaction {
+pub struct EventHook {
     /// The event type that triggers the command.
     pub event: EventName,
     /// The command, for `sh -c`.
     pub command: String,
 }
 
-impl FromStr for Reaction {
+impl FromStr for EventHook {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -26,11 +26,11 @@ impl FromStr for Reaction {
 }
 
 /// Shows the event and the program, but not the arguments, which may contain secrets.
-impl fmt::Display for Reaction {
+impl fmt::Display for EventHook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (program, arguments) = self.command.trim().split_once(' ').unwrap_or((self.command.trim(), ""));
         let more = if arguments.is_empty() { "" } else { " …" };
-        write!(f, "{}={program}{more}", crate::choice::Choice::word(self.event))
+        write!(f, "{}={program}{more}", crate::choice::StringEnum::word(self.event))
     }
 }
 
@@ -39,16 +39,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_and_its_command_are_read_and_arguments_are_not_shown() {
-        let reaction: Reaction = "quorum-lost=curl -H token=x https://page".parse().unwrap();
+    fn parses_hook_and_hides_its_arguments() {
+        let reaction: EventHook = "quorum-lost=curl -H token=x https://page".parse().unwrap();
         assert_eq!(
             (reaction.event, reaction.to_string().as_str()),
             (EventName::QuorumLost, "quorum-lost=curl …")
         );
         assert_eq!(
-            "quorum-lots=x".parse::<Reaction>().unwrap_err().split(": ").last(),
+            "quorum-lots=x".parse::<EventHook>().unwrap_err().split(": ").last(),
             Some("did you mean `quorum-lost`?")
         );
-        assert!("quorum-lost".parse::<Reaction>().is_err() && "quorum-lost= ".parse::<Reaction>().is_err());
+        assert!("quorum-lost".parse::<EventHook>().is_err() && "quorum-lost= ".parse::<EventHook>().is_err());
     }
 }

@@ -12,7 +12,7 @@ impl ReplaceFailed {
     /// Returns the default for a kind of server. It is ten minutes: longer than a reboot, but short compared with the
     /// expected time until a second host fails. It is `never` for servers that hold data which no other server takes
     /// over.
-    pub(super) fn beside(server: Option<&ServerFlag>) -> Self {
+    pub(super) fn default_for(server: Option<&ServerFlag>) -> Self {
         let is_missed = server.is_some_and(|server| server.kind().facts().is_missed);
         Self((!is_missed).then_some(Duration::from_secs(600)))
     }
@@ -47,9 +47,9 @@ pub struct ReapAfter(pub Duration);
 
 impl ReapAfter {
     /// The minimum, which leaves time for other nodes and operators to notice that the member is gone.
-    const SHORTEST: Duration = Duration::from_secs(10);
+    const MIN: Duration = Duration::from_secs(10);
     /// The maximum. Longer durations could overflow time arithmetic on some hosts.
-    const LONGEST: Duration = Duration::from_secs(366 * 24 * 60 * 60);
+    const MAX: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 }
 
 impl Default for ReapAfter {
@@ -64,7 +64,7 @@ impl FromStr for ReapAfter {
     /// Parses a duration and checks its range. The error text is phrased to follow the value in a message.
     fn from_str(text: &str) -> Result<Self, String> {
         let after = humantime::parse_duration(text).map_err(|_| "is not a duration: write 24h or 7days")?;
-        if (Self::SHORTEST..=Self::LONGEST).contains(&after) {
+        if (Self::MIN..=Self::MAX).contains(&after) {
             Ok(Self(after))
         } else {
             Err("is not between 10s and 366days".to_owned())
@@ -83,13 +83,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_or_never() {
+    fn replace_failed_accepts_duration_or_never() {
         for text in ["never", "10m", "5s", "1h 30m"] {
             assert_eq!(text.parse::<ReplaceFailed>().unwrap().to_string(), text);
         }
         for (server, usual) in [(None, "10m"), (Some("etcd"), "10m"), (Some("chronik"), "never")] {
             let server = server.map(|server| server.parse().unwrap());
-            assert_eq!(ReplaceFailed::beside(server.as_ref()).to_string(), usual);
+            assert_eq!(ReplaceFailed::default_for(server.as_ref()).to_string(), usual);
         }
         for wrong in ["10", "soon", ""] {
             assert!(wrong.parse::<ReplaceFailed>().unwrap_err().starts_with("is neither a duration nor"));
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_away_is_forgotten_neither_at_once_nor_never() {
+    fn reap_timeout_must_be_within_bounds() {
         for text in ["10s", "1h", "7days"] {
             assert_eq!(text.parse::<ReapAfter>().unwrap().to_string(), text);
         }

@@ -7,27 +7,27 @@ use chronik_providers::expand_path;
 use tracing_subscriber::filter::Targets;
 
 use super::{
-    Config, draft::Draft, environment, error::ConfigError, file, host::Host, options::Options, value,
+    Config, draft::ConfigBuilder, environment, error::ConfigError, file, host::Host, options::Options, value,
 };
 use crate::node::TagKey;
 
 /// The origin shown for a value that was overridden at run time.
-const SAID: &str = "said to the running agent";
+const OVERRIDE_ORIGIN: &str = "said to the running agent";
 /// The special log level that clears a run-time override and restores the configured level.
 const CONFIGURED: &str = "configured";
 
 /// Overrides set by operators at run time. They take precedence over all other sources, and are lost when the process
 /// exits.
 #[derive(Debug, Clone, Default)]
-struct Said {
+struct RuntimeOverrides {
     /// Tag overrides. `None` removes a tag that another source sets.
     tags: BTreeMap<TagKey, Option<String>>,
     /// The override of `--log-level`.
     log_level: Option<Targets>,
 }
 
-impl Said {
-    fn set(&self, draft: &mut Draft) {
+impl RuntimeOverrides {
+    fn apply_to(&self, draft: &mut ConfigBuilder) {
         for (key, value) in &self.tags {
             match value {
                 Some(value) => draft.tags.insert(key.clone(), value.clone()),
@@ -41,7 +41,7 @@ impl Said {
 
     fn origins(&self) -> impl Iterator<Item = (&'static str, String)> {
         let flags = [("tag", !self.tags.is_empty()), ("log-level", self.log_level.is_some())];
-        flags.into_iter().filter(|(_, is_said)| *is_said).map(|(flag, _)| (flag, SAID.to_owned()))
+        flags.into_iter().filter(|(_, is_said)| *is_said).map(|(flag, _)| (flag, OVERRIDE_ORIGIN.to_owned()))
     }
 }
 
@@ -49,13 +49,13 @@ impl Said {
 #[derive(Debug, Clone)]
 pub struct Sources {
     /// Options from the command line and the environment.
-    given: Options,
+    cli_and_env: Options,
     /// Options from the command line and the environment, merged with the config file.
     read: Options,
     /// Warnings about the config file.
     warnings: Vec<String>,
     host: Host,
-    said: Said,
+    overrides: RuntimeOverrides,
 }
 
 impl Sources {
@@ -64,16 +64,17 @@ impl Sources {
     /// # Errors
     /// Returns the first problem found, with a suggested fix.
     pub fn read(given: Options, host: Host) -> Result<Self, ConfigError> {
-        let (read, warnings) = with_file(&given)?;
+        let (read, warnings) = merge_config_file(&given)?;
         environment::check(&host.variables, &read)?;
-        Ok(Self { given, read, warnings, host, said: Said::default() })
+        Ok(Self { cli_and_env: given, read, warnings, host, overrides: RuntimeOverrides::default() })
     }
 
     /// Returns probable mistakes that do not stop the agent: ignored variables, and keys that seem misplaced in the
     /// file.
     pub fn warnings(&self) -> Vec<String> {
-        let variables = environment::unknown(&self.host.variables).map(|name| {
-            let hint = environment::similar(name).map(|known| format!(" (did you mean `{known}`?)"));
+        let variables = environment::unknown_variables(&self.host.variables).map(|name| {
+            let hint =
+                environment::find_similar_variable(name).map(|known| format!(" (did you mean `{known}`?)"));
             format!(
                 "{name}{}: unknown environment variable: correct it, or unset it",
                 hint.unwrap_or_default()
@@ -88,11 +89,11 @@ impl Sources {
     /// Fails if the file cannot be read or is invalid.
     pub fn reread(&self) -> Result<Self, ConfigError> {
         // A pipe is empty the second time, which would reset every setting.
-        let metadata = config_path(&self.given)?.and_then(|path| path.metadata().ok());
+        let metadata = config_path(&self.cli_and_env)?.and_then(|path| path.metadata().ok());
         if metadata.is_some_and(|metadata| metadata.file_type().is_fifo()) {
             return Ok(self.clone());
         }
-        let (read, warnings) = with_file(&self.given)?;
+        let (read, warnings) = merge_config_file(&self.cli_and_env)?;
         for warning in &warnings {
             tracing::warn!("possible configuration mistake: {warning}");
         }
@@ -110,9 +111,9 @@ impl Sources {
         log_level: Option<&str>,
     ) -> Result<Self, ConfigError> {
         let mut next = self.clone();
-        next.said.tags.extend(tags);
+        next.overrides.tags.extend(tags);
         match log_level {
-            Some(CONFIGURED) => next.said.log_level = None,
+            Some(CONFIGURED) => next.overrides.log_level = None,
             Some(level) => {
                 let refused = |problem| ConfigError::Value {
                     flag: "log-level",
@@ -120,7 +121,7 @@ impl Sources {
                     origin: String::new(),
                     problem,
                 };
-                next.said.log_level = Some(value::log_level(level).map_err(refused)?);
+                next.overrides.log_level = Some(value::log_level(level).map_err(refused)?);
             }
             None => {}
         }
@@ -132,10 +133,10 @@ impl Sources {
     /// # Errors
     /// Returns the first invalid setting, with its flag, value and a suggested fix.
     pub fn config(&self) -> Result<Config, ConfigError> {
-        let mut draft = Draft::default();
-        self.read.set(&mut draft)?;
-        self.said.set(&mut draft);
-        let origins = self.read.origins().into_iter().chain(self.said.origins()).collect();
+        let mut draft = ConfigBuilder::default();
+        self.read.apply_to(&mut draft)?;
+        self.overrides.apply_to(&mut draft);
+        let origins = self.read.origins().into_iter().chain(self.overrides.origins()).collect();
         Ok(Config { origins, ..Config::new(draft, &self.host)? })
     }
 }
@@ -148,10 +149,10 @@ fn config_path(given: &Options) -> Result<Option<PathBuf>, ConfigError> {
 }
 
 /// Returns the options merged with the config file's values, and any warnings about the file.
-fn with_file(given: &Options) -> Result<(Options, Vec<String>), ConfigError> {
+fn merge_config_file(given: &Options) -> Result<(Options, Vec<String>), ConfigError> {
     let mut options = given.clone();
     let Some(path) = config_path(given)? else { return Ok((options, Vec::new())) };
-    let file::Parsed { values, warnings } = file::read(&path)?;
+    let file::ParsedConfigFile { values, warnings } = file::read(&path)?;
     options.add_from_file(&path, values);
     Ok((options, warnings))
 }

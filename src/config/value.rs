@@ -16,7 +16,7 @@ use super::address::{Advertise, DEFAULT_GOSSIP_PORT, EndpointFlag, HttpAddr};
 use crate::{
     admission::{InvalidVoterCount, VoterCount},
     bootstrap::{MOST_FOUNDERS, SeedGate},
-    choice::Choice,
+    choice::StringEnum,
     node::{InvalidName, TagKey, check_endpoint, check_tag_value},
 };
 
@@ -175,7 +175,7 @@ pub(super) fn tag(text: &str) -> Result<(TagKey, String), String> {
     Ok((key, value.to_owned()))
 }
 
-pub(super) fn usual_log_level() -> Targets {
+pub(super) fn default_log_level() -> Targets {
     Targets::new().with_default(Level::INFO)
 }
 
@@ -219,12 +219,12 @@ fn is_own_module(module: &str) -> bool {
 }
 
 /// Parses a validated name or id type. The error states that type's syntax rule.
-pub(super) fn rule<T: FromStr<Err = InvalidName>>(text: &str) -> Result<T, String> {
+pub(super) fn parse_validated<T: FromStr<Err = InvalidName>>(text: &str) -> Result<T, String> {
     text.parse().map_err(|error: InvalidName| format!("is not a valid {}: write {}", error.what, error.rule))
 }
 
 /// Parses one of a fixed set of values. The error suggests the closest match.
-pub(super) fn choice<T: Choice>(text: &str) -> Result<T, String> {
+pub(super) fn choice<T: StringEnum>(text: &str) -> Result<T, String> {
     T::named(text).ok_or_else(|| {
         let words: Vec<_> = T::ALL.iter().map(|value| value.word()).collect();
         let all = words.join(", ");
@@ -253,7 +253,7 @@ pub(super) fn seed_gate(text: &str) -> Result<SeedGate, String> {
     }
 }
 
-pub(super) fn truth(text: &str) -> Result<bool, String> {
+pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
     match text {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
@@ -299,7 +299,7 @@ mod tests {
 
     /// Without this check, an empty level would be read as `error`, and an empty module as no module.
     #[test]
-    fn a_directive_has_a_module_and_a_level() {
+    fn log_directive_requires_module_and_level() {
         for text in ["=", "=debug", "chronik_agent=", "info,="] {
             assert!(log_level(text).unwrap_err().starts_with("has an invalid level"), "{text}");
         }
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn port_0_is_any_free_port_to_bind_and_none_to_dial() {
+    fn port_0_is_valid_for_bind_but_not_for_peers() {
         assert_eq!(bind("127.0.0.1:0"), Ok("127.0.0.1:0".parse().unwrap()));
         assert_eq!(bind("[::1]:0"), Ok("[::1]:0".parse().unwrap()));
         assert_eq!(gossip_addr("10.0.0.1:0"), None);
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_have_a_name_and_a_port_and_perhaps_a_host() {
+    fn endpoint_has_name_port_and_optional_host() {
         for (text, host, port) in [
             ("raft=:5001", None, 5001),
             ("raft=5001", None, 5001),
@@ -382,10 +382,10 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_whose_host_nobody_could_reach_is_refused() {
+    fn rejects_endpoint_with_invalid_host() {
         let name = "is not a valid host name: use labels of 1 to 63 letters, digits, `-` and `_` with dots between them, 253 characters \
                     at most (international names in their xn-- form)";
-        for (host, sentence) in [
+        for (host, message) in [
             (
                 "10.0.0.256",
                 "is not a valid IPv4 address: write four numbers from 0 to 255 with dots between them",
@@ -400,19 +400,19 @@ mod tests {
             ("[10.0.0.1]", "has no IPv6 address between its brackets: write [IPv6]:PORT"),
         ] {
             let error = endpoint(&format!("raft={host}:5001")).unwrap_err();
-            assert_eq!(error, format!("has no valid host: `{host}` {sentence}"));
+            assert_eq!(error, format!("has no valid host: `{host}` {message}"));
         }
     }
 
     #[test]
-    fn tags_are_pairs() {
+    fn parses_tag_as_key_value_pair() {
         assert_eq!(tag("note=a=b"), Ok(("note".parse().unwrap(), "a=b".to_owned())));
         assert_eq!(tag("zone="), Ok(("zone".parse().unwrap(), String::new())));
         assert!(tag("zone").is_err() && tag("a b=c").is_err() && tag("a=b\nc").is_err());
     }
 
     #[test]
-    fn a_mistyped_level_is_no_module() {
+    fn mistyped_log_level_is_not_treated_as_module() {
         for text in ["info,chronik_agent=debug", " Info, chronik_agent=debug"] {
             let levels = log_level(text).unwrap();
             assert!(levels.would_enable("chronik_agent::agent", &Level::DEBUG), "{text}");

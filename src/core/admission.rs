@@ -9,23 +9,23 @@
 //! The agent of each member owns one [`Admission`]. Every few seconds, and after each change, it must do the following:
 //!
 //! 1. Read the leader's member list, **then** check which servers are up and collect the agents' status reports, and
-//!    build a new [`Look`] (an observation) from them. Nothing in it may be older than the member list: stale liveness
+//!    build a new [`ClusterObservation`] (an observation) from them. Nothing in it may be older than the member list: stale liveness
 //!    data would remove a voter that has recovered.
-//! 2. If servers need ordinals, ask all voters' agents for the highest ordinal that they have persisted ([`Numbers`]).
+//! 2. If servers need ordinals, ask all voters' agents for the highest ordinal that they have persisted ([`PersistedOrdinals`]).
 //!    Do this after reading the member list, and omit agents that do not respond.
 //! 3. Pass the observation to [`Admission::handle_look`], even if the local server is not the leader. This keeps the
 //!    failure timers running on every agent, so they survive a change of leader.
 //! 4. **On the leader's agent only**: apply the resulting [`Step`] at the leader, with its precondition
 //!    ([`Step::on_version`]), and observe again. If the server rejects the step or does not respond, discard the step
 //!    and observe again. Steps are never stored or retried.
-//! 5. Send each agent in [`Outlook::waits`] its reason for waiting. Send a joining server its ordinal only after it has
+//! 5. Send each agent in [`PolicyOutcome::waits`] its reason for waiting. Send a joining server its ordinal only after it has
 //!    been added. Every agent then persists the ordinals, because the agents' reports of the member list are replicated
 //!    to all.
 //!
 //! Other agents forward their requests to the leader's agent. The server's own validation (etcd's strict
 //! reconfiguration check) stays enabled. Pass an operator's request to [`Admission::ask`] with a fresh observation. The
 //! command prints the plan, has its step applied as in step 4, and repeats with a new observation until the result is
-//! [`Answer::Done`]. Requests are not stored either.
+//! [`RequestEvaluation::Done`]. Requests are not stored either.
 //!
 //! The caller must provide two guarantees. An agent that leaves permanently announces this (`is_leaving`), and stops
 //! **only after its member has been removed**. A removed server that still has data stays in `wait` with
@@ -77,7 +77,7 @@
 //!
 //! # Names
 //!
-//! For ordinals, see [`Numbers`]. The `rule` module names each rule, so that tests can disable one at a time and show
+//! For ordinals, see [`PersistedOrdinals`]. The `rule` module names each rule, so that tests can disable one at a time and show
 //! what breaks.
 
 mod ask;
@@ -109,59 +109,62 @@ use std::{
     time::Instant,
 };
 
-pub use ask::{Answer, Ask, HasGroupKey, Note, Plan, Refused, Then};
-pub use list::{Kind, List, Listed, Seen};
-pub use look::{Agent, Away, Beside, Life, Look, Settings};
-pub use numbers::Numbers;
-pub use outlook::Outlook;
+pub use ask::{
+    HasGroupKey, Note, OperatorRequest, OperatorRequestRefused, Plan, PlannedStep, RequestEvaluation,
+};
+pub use list::{ClusterMemberEntry, ClusterMemberList, ObservedHealth, ReconfigCapabilities};
+pub use look::{AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterObservation, Settings};
+pub use numbers::PersistedOrdinals;
+pub use outlook::PolicyOutcome;
 pub use safeguards::{Hold, Safeguards};
-pub use step::{Change, Named, Newcomer, Removal, Step};
+pub use step::{Change, JoiningServer, NamedMember, Removal, Step};
 pub use voter_count::{InvalidVoterCount, VoterCount};
-pub use wait::Wait;
+pub use wait::MembershipWaitReason;
 
-use judge::Judge;
+use judge::PolicyEvaluator;
 use plan::Planner;
 use rule::Rules;
-use times::Times;
+use times::AbsenceTimers;
 
 use crate::{bootstrap::ServerId, node::NodeId};
 
 /// Membership change policy of one agent. See the module documentation for how to drive it.
 #[derive(Debug, Clone, Default)]
 pub struct Admission {
-    times: Times,
+    timers: AbsenceTimers,
 }
 
 impl Admission {
     /// Updates the failure timers from an observation, and returns the next membership change and each waiting agent's
     /// reason.
-    pub fn handle_look(&mut self, look: &Look, now: Instant) -> Outlook {
-        self.times.observe(look, now);
-        Judge::new(look, &self.times, now, Rules::ALL).outlook()
+    pub fn handle_look(&mut self, observation: &ClusterObservation, now: Instant) -> PolicyOutcome {
+        self.timers.observe(observation, now);
+        PolicyEvaluator::new(observation, &self.timers, now, Rules::ALL).outcome()
     }
 
     /// Like [`Self::handle_look`], with safeguards. Also returns the agents that wait because of a safeguard.
     pub fn reconcile(
         &mut self,
-        look: &Look,
+        observation: &ClusterObservation,
         safeguards: &Safeguards,
         now: Instant,
-    ) -> (Outlook, BTreeMap<NodeId, Hold>) {
+    ) -> (PolicyOutcome, BTreeMap<NodeId, Hold>) {
         // No failure timer runs for a member that may be up.
-        let optimistic = safeguards.assume_up(look);
-        self.times.observe(&optimistic, now);
-        let [if_down, if_up] = [look, &optimistic].map(|look| Judge::new(look, &self.times, now, Rules::ALL));
-        let allowed_if_up = if_up.steps();
-        let step = if_down.steps().into_iter().find(|step| {
-            allowed_if_up.contains(step) && safeguards.replication_hold(&step.change, look).is_none()
+        let optimistic = safeguards.assume_up(observation);
+        self.timers.observe(&optimistic, now);
+        let [if_down, if_up] = [observation, &optimistic]
+            .map(|observation| PolicyEvaluator::new(observation, &self.timers, now, Rules::ALL));
+        let allowed_if_up = if_up.allowed_steps();
+        let step = if_down.allowed_steps().into_iter().find(|step| {
+            allowed_if_up.contains(step) && safeguards.replication_hold(&step.change, observation).is_none()
         });
-        let (mut outlook, mut holds) = (if_down.outlook_for(step.clone()), BTreeMap::new());
-        if let Some(hold) = safeguards.unknown_hold(look) {
-            let waits_if_up = if_up.outlook_for(step).waits;
-            let uncertain = outlook.waits.extract_if(.., |node, wait| waits_if_up.get(node) != Some(wait));
+        let (mut outcome, mut holds) = (if_down.outcome_for(step.clone()), BTreeMap::new());
+        if let Some(hold) = safeguards.unknown_hold(observation) {
+            let waits_if_up = if_up.outcome_for(step).waits;
+            let uncertain = outcome.waits.extract_if(.., |node, wait| waits_if_up.get(node) != Some(wait));
             holds.extend(uncertain.map(|(node, _)| (node, hold.clone())));
         }
-        (outlook, holds)
+        (outcome, holds)
     }
 
     /// Like [`Self::ask`], with safeguards.
@@ -170,33 +173,44 @@ impl Admission {
     /// The outer error is a safeguard that holds the request back. The inner one is a refusal by the rules.
     pub fn request(
         &mut self,
-        ask: &Ask,
-        look: &Look,
+        ask: &OperatorRequest,
+        observation: &ClusterObservation,
         safeguards: &Safeguards,
         now: Instant,
-    ) -> Result<Result<Answer, Refused>, Hold> {
-        let if_up = self.ask(ask, &safeguards.assume_up(look), now);
-        let if_down = Planner::new(Judge::new(look, &self.times, now, Rules::ALL)).answer(ask);
+    ) -> Result<Result<RequestEvaluation, OperatorRequestRefused>, Hold> {
+        let if_up = self.ask(ask, &safeguards.assume_up(observation), now);
+        let if_down =
+            Planner::new(PolicyEvaluator::new(observation, &self.timers, now, Rules::ALL)).evaluate(ask);
         let hold = match (&if_up, &if_down) {
             // With two unknown members, the request could remove the one that is up and keep the one that is down.
-            (_, Ok(Answer::Does(_))) if safeguards.unknown.len() > 1 => safeguards.unknown_hold(look),
-            (Ok(Answer::Does(one)), Ok(Answer::Does(other))) if one.step == other.step => {
-                safeguards.replication_hold(&one.step.change, look)
+            (_, Ok(RequestEvaluation::Does(_))) if safeguards.unknown.len() > 1 => {
+                safeguards.unknown_hold(observation)
+            }
+            (Ok(RequestEvaluation::Does(one)), Ok(RequestEvaluation::Does(other)))
+                if one.step == other.step =>
+            {
+                safeguards.replication_hold(&one.step.change, observation)
             }
             _ if if_up == if_down => None,
-            _ => safeguards.unknown_hold(look),
+            _ => safeguards.unknown_hold(observation),
         };
         hold.map_or(Ok(if_down), Err)
     }
 
     /// Returns the dead voters that may be removed along with `change`. For an automatic change, these are the voters
     /// whose `--replace-failed` timeout has expired. For a removal requested by an operator, they are all dead voters.
-    pub fn gone_beside(&self, change: &Change, look: &Look, now: Instant) -> BTreeSet<ServerId> {
-        let judge = Judge::new(look, &self.times, now, Rules::ALL);
+    pub fn gone_beside(
+        &self,
+        change: &Change,
+        observation: &ClusterObservation,
+        now: Instant,
+    ) -> BTreeSet<ServerId> {
+        let judge = PolicyEvaluator::new(observation, &self.timers, now, Rules::ALL);
         let is_asked = matches!(change, Change::Remove(_, Removal::Asked));
-        let may_go =
-            |id: &ServerId, voter: &Listed| judge.is_due(id, voter) || is_asked && look.is_gone(voter);
-        look.voters().filter(|(id, voter)| may_go(id, voter)).map(|(id, _)| id.clone()).collect()
+        let may_go = |id: &ServerId, voter: &ClusterMemberEntry| {
+            judge.is_due_for_replacement(id, voter) || is_asked && observation.is_dead(voter)
+        };
+        observation.voters().filter(|(id, voter)| may_go(id, voter)).map(|(id, _)| id.clone()).collect()
     }
 
     /// Updates the failure timers from an observation, and evaluates an operator's membership change request against
@@ -204,8 +218,13 @@ impl Admission {
     ///
     /// # Errors
     /// Fails if the request would cost the quorum or cannot be carried out. The error gives the cause and the fix.
-    pub fn ask(&mut self, ask: &Ask, look: &Look, now: Instant) -> Result<Answer, Refused> {
-        self.times.observe(look, now);
-        Planner::new(Judge::new(look, &self.times, now, Rules::ALL)).answer(ask)
+    pub fn ask(
+        &mut self,
+        ask: &OperatorRequest,
+        observation: &ClusterObservation,
+        now: Instant,
+    ) -> Result<RequestEvaluation, OperatorRequestRefused> {
+        self.timers.observe(observation, now);
+        Planner::new(PolicyEvaluator::new(observation, &self.timers, now, Rules::ALL)).evaluate(ask)
     }
 }

@@ -34,18 +34,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_wait_grows_to_its_bound_and_is_never_nothing() {
+    fn delay_grows_to_maximum_and_is_never_zero() {
         let mut rng = StdRng::seed_from_u64(1);
         let backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
         let mut waits = |failures| {
             let waits: Vec<_> = (0..500).map(|_| backoff.wait(failures, &mut rng)).collect();
             (*waits.iter().min().unwrap(), *waits.iter().max().unwrap())
         };
-        let (least, most) = waits(0);
-        assert!(least >= Duration::from_millis(125) && most <= Duration::from_millis(500));
+        let (least, max) = waits(0);
+        assert!(least >= Duration::from_millis(125) && max <= Duration::from_millis(500));
         for failures in [4, 60, u32::MAX] {
-            let (_, most) = waits(failures);
-            assert!(most > Duration::from_secs(7) && most <= Duration::from_secs(8));
+            let (_, max) = waits(failures);
+            assert!(max > Duration::from_secs(7) && max <= Duration::from_secs(8));
         }
     }
 }

@@ -74,13 +74,13 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use agreement::Agreement;
-use decision::Outcome;
-use look::Look;
+use agreement::PaxosInstance;
+use decision::DecisionOutcome;
+use look::EmptyDataCheck;
 use outbox::Outbox;
-use pace::Pace;
+use pace::BootstrapTimers;
 use rollback::RollbackGuard;
-use situation::Situation;
+use situation::DecisionInputs;
 
 use crate::{
     node::{Endpoints, NodeId, Role},
@@ -88,36 +88,39 @@ use crate::{
 };
 
 pub use crate::compat::bootstrap::*;
-pub use admittance::{Admittance, Held};
-pub use advice::{Conflict, Decision, Group, Me};
+pub use admittance::{AdmissionDelay, AdmissionStatus};
+pub use advice::{Conflict, Decision, Group, LocalServerRole};
 pub use ballot::Ballot;
-pub use certificate::{Acceptance, Certificate, Unproven};
+pub use certificate::{Acceptance, Certificate, InvalidConfigCertificate};
 pub use cluster::{Cluster, Voter, VoterName};
-pub use config::{Admission, BallotTiming, Config, Entry, SeedGate};
-pub use consent::Consent;
-pub use counted::Counted;
-pub use doubt::Doubt;
-pub use forgetting::{ForgetRefused, Forgotten, LastLife};
-pub use founding::{ClusterId, Founder, Founding, Override};
-pub use knowledge::{Knowledge, Retirement, Words};
-pub use listing::{Counting, Founders, Listing, OneSided, OtherExpect, Silence, SilentAddr};
-pub use message::{
-    Accept, AcceptedBefore, Answer, Body, Looked, Message, Nack, Outgoing, Prepare, Promise, Refusal,
+pub use config::{BallotTiming, BootstrapPolicy, Config, SeedGate, ServerJoinMethod};
+pub use consent::OverrideReply;
+pub use counted::Electorate;
+pub use doubt::UntrustedRecord;
+pub use forgetting::{ForgetRefused, LastNodeGeneration, NodeTombstone};
+pub use founding::{ClusterId, Founder, InitialConfig, Override};
+pub use knowledge::{DirectiveScope, ReplicatedState, Retirement};
+pub use listing::{
+    DisplayList, ElectorateSummary, Founders, OtherExpect, Silence, SilentAddr, UnmatchedVoters,
 };
-pub use notes::{LastStart, Notes, Told};
-pub use offer::Offer;
+pub use message::{
+    Accept, AcceptedBefore, Body, EmptyDataProbe, Message, Nack, Outgoing, Prepare, Promise, Refusal,
+    ReplicatedStateResponse,
+};
+pub use notes::{BootstrapRecipient, LastStart, StartHistory};
+pub use offer::OverrideProposal;
 pub use operator::{DataLoss, OverrideRefused, ResetRefused, ResolveRefused, VouchRefused};
-pub use outbox::Unsaved;
+pub use outbox::UnsavedRecord;
 pub use reason::{Reason, ReasonEntry};
-pub use record::{Accepted, FoundingRecord, NodeRecord, Shelf};
-pub use report::{Generation, GroupReport, Heard, Holding, ListIndex, Report};
+pub use record::{AcceptedProposal, BootstrapRecord, NodeRecord, PerClusterNameState};
+pub use report::{GroupReport, ListIndex, Report, ReportRef, ServerDataClaim, VoterListGeneration};
 pub use server::{EstablishedReport, ReportRefused, ServerReport, VoterRef, VoterReport};
 pub use server_id::ServerId;
-pub use sightings::{Attestation, Contact, Listed, Sighting, Sightings};
-pub use speaker::{Speaker, SpeakerName};
+pub use sightings::{Attestation, Contact, PeerView, PeerViewEntry, SeedListing};
+pub use speaker::{Author, AuthorName};
 pub use status::{Server, Status};
-pub use terms::{MOST_FOUNDERS, NamedFounders, NoFounders, Terms};
-pub use word::{Gone, Said, Uttered, Word, WordId};
+pub use terms::{FounderExpectation, InvalidFounderCount, MOST_FOUNDERS, NamedFounders};
+pub use word::{Directive, DirectiveAction, DirectiveId, DirectiveSummary, GoneTarget};
 
 /// The bootstrap state machine of one agent.
 ///
@@ -133,36 +136,36 @@ pub use word::{Gone, Said, Uttered, Word, WordId};
 /// 3. Read [`Self::decision`], and call [`Self::handle_timeout`] at the time given by [`Self::poll_timeout`].
 #[derive(Debug)]
 pub struct Bootstrap {
-    situation: Situation,
-    agreement: Agreement,
-    pace: Pace,
+    inputs: DecisionInputs,
+    paxos: PaxosInstance,
+    timers: BootstrapTimers,
     outbox: Outbox,
-    look: Look,
-    guard: RollbackGuard,
+    empty_data_check: EmptyDataCheck,
+    rollback_guard: RollbackGuard,
     /// Seeds that were unanswered at some time while no cluster was known.
-    once_silent: BTreeSet<SocketAddr>,
+    ever_unanswered_seeds: BTreeSet<SocketAddr>,
     /// Reasons why the cluster has not been bootstrapped yet. Empty once a cluster is known.
-    waiting: Vec<Reason>,
-    outcome: Outcome,
+    wait_reasons: Vec<Reason>,
+    outcome: DecisionOutcome,
 }
 
 impl Bootstrap {
     /// Creates the state machine from a record that is already on disk: that of the previous run, or an empty one with
     /// a new node id.
-    pub fn new(config: Config, record: FoundingRecord, now: Instant, rng: StdRng) -> Self {
+    pub fn new(config: Config, record: BootstrapRecord, now: Instant, rng: StdRng) -> Self {
         let me = record.node_id();
-        let record = record.under(&config.cluster_name, config.words);
-        let situation = Situation::new(config, me);
+        let record = record.with_cluster_name(&config.cluster_name, config.words);
+        let situation = DecisionInputs::new(config, me);
         let mut bootstrap = Self {
-            pace: Pace::new(me, situation.config().timing, rng),
+            timers: BootstrapTimers::new(me, situation.config().timing, rng),
             outbox: Outbox::new(situation.config().cluster_name.clone(), record.clone()),
-            outcome: Outcome::decide(&record, &situation, &[]),
-            guard: RollbackGuard::new(&record),
-            once_silent: BTreeSet::new(),
-            agreement: Agreement::new(record),
-            look: Look::default(),
-            waiting: Vec::new(),
-            situation,
+            outcome: DecisionOutcome::decide(&record, &situation, &[]),
+            rollback_guard: RollbackGuard::new(&record),
+            ever_unanswered_seeds: BTreeSet::new(),
+            paxos: PaxosInstance::new(record),
+            empty_data_check: EmptyDataCheck::default(),
+            wait_reasons: Vec::new(),
+            inputs: situation,
         };
         bootstrap.finish_input(now);
         bootstrap
@@ -174,56 +177,58 @@ impl Bootstrap {
     /// # Errors
     /// Fails if the bytes are not a valid message.
     pub fn open(&self, from: NodeId, bytes: &[u8]) -> Result<Message, minicbor::decode::Error> {
-        let (record, can_ask) = (self.agreement.record(), self.situation.is_in_view(from));
-        Message::open(bytes, record, can_ask, |number| self.pace.awaits(from, number))
+        let (record, can_ask) = (self.paxos.record(), self.inputs.is_in_view(from));
+        Message::decode_and_verify(bytes, record, can_ask, |number| {
+            self.timers.is_awaiting_state(from, number)
+        })
     }
 
     /// Handles a message from a peer. `from` is the sender named in the authenticated envelope.
     pub fn handle_message(&mut self, from: NodeId, message: &Message, now: Instant) {
-        if message.cluster_name != self.situation.config().cluster_name || from == self.agreement.me() {
+        if message.cluster_name != self.inputs.config().cluster_name || from == self.paxos.me() {
             return;
         }
-        self.pace.note_message(from, &message.body, now);
-        let had_campaign = self.agreement.campaign().is_some();
+        self.timers.on_message(from, &message.body, now);
+        let had_campaign = self.paxos.round().is_some();
         match &message.body {
-            Body::Known(_) | Body::Answer(_) if self.situation.fault().is_some() => {}
-            Body::Known(theirs) => self.hear_of(from, theirs),
-            Body::Answer(answer) => self.take_answer(from, answer, now),
-            Body::Look(looked) => self.answer_look(from, *looked, now),
-            Body::Blank(looked) => self.note_look(from, *looked, true, now),
-            Body::NotBlank(looked) => self.note_look(from, *looked, false, now),
+            Body::Known(_) | Body::Answer(_) if self.inputs.fault().is_some() => {}
+            Body::Known(theirs) => self.handle_state_push(from, theirs),
+            Body::Answer(response) => self.handle_state_response(from, response, now),
+            Body::Look(probe) => self.handle_empty_data_request(from, *probe, now),
+            Body::Blank(probe) => self.handle_empty_data_response(from, *probe, true, now),
+            Body::NotBlank(probe) => self.handle_empty_data_response(from, *probe, false, now),
             Body::Prepare(_)
             | Body::Promise(_)
             | Body::Accept(_)
             | Body::Accepted(_)
             | Body::Nack(_)
             | Body::Ask(_) => {
-                let answer = self.agreement.receive(from, &message.body, &self.situation.participation());
+                let answer = self.paxos.receive(from, &message.body, &self.inputs.participation());
                 if let Some(answer) = answer {
                     self.outbox.push(from, answer);
                 }
             }
         }
-        if had_campaign && self.agreement.campaign().is_none() {
-            self.pace.fail(now);
+        if had_campaign && self.paxos.round().is_none() {
+            self.timers.on_ballot_failed(now);
         }
         self.finish_input(now);
     }
 
     /// Updates the view of peers and seed addresses from gossip and the discovery providers.
-    pub fn handle_sightings(&mut self, sightings: Sightings, now: Instant) {
-        self.situation.set_sightings(sightings);
+    pub fn handle_sightings(&mut self, peer_view: PeerView, now: Instant) {
+        self.inputs.set_peer_view(peer_view);
         self.finish_input(now);
     }
 
     /// Updates the local server's endpoints and its zone. Zones are used to spread the founders.
     pub fn announce(&mut self, endpoints: Endpoints, zone: Option<String>) {
-        self.situation.announce(endpoints, zone);
+        self.inputs.announce(endpoints, zone);
     }
 
     /// Returns the view of peers and seed addresses that was last passed in.
-    pub(crate) fn sightings(&self) -> &Sightings {
-        self.situation.sightings()
+    pub(crate) fn peer_view(&self) -> &PeerView {
+        self.inputs.peer_view()
     }
 
     /// Runs any timed work that is due, such as starting a ballot or resending a request.
@@ -234,7 +239,7 @@ impl Bootstrap {
     /// Records that the persistent state is unreadable or untrusted ([`Reason::Fault`] or [`Reason::OldRecord`]). From
     /// then on this agent does not vote, save its record or tell the server to bootstrap.
     pub fn handle_fault(&mut self, fault: Reason, now: Instant) {
-        self.situation.set_fault(fault);
+        self.inputs.set_fault(fault);
         self.finish_input(now);
     }
 
@@ -242,7 +247,7 @@ impl Bootstrap {
     /// not vote, produce further records to save or tell the server to bootstrap. The caller must keep the record,
     /// retry, and finally pass it to [`Self::saved`].
     pub fn save_failed(&mut self, why: String, now: Instant) {
-        self.situation.set_unsaved(why);
+        self.inputs.set_save_failed(why);
         self.finish_input(now);
     }
 
@@ -252,16 +257,16 @@ impl Bootstrap {
     /// A `bootstrap` decision for a server without data is written to the record, and must not be passed on until the
     /// record is saved. It also ends the check that all founders have no data, so a later request needs a new check.
     pub fn server_asks(&mut self, server_id: Option<&ServerId>, now: Instant) -> Decision {
-        let server = self.situation.server();
+        let server = self.inputs.server();
         let server_id = server_id.or(server.map(|server| &server.server_id)).cloned();
-        let holds_data = self.situation.server_holds_data();
+        let holds_data = self.inputs.server_holds_data();
         let decision = self.outcome.decision.clone();
         if let (Decision::Bootstrap(group), false) = (&decision, holds_data) {
             let id = group.cluster_id;
-            self.agreement.note(id, |notes| notes.note_told(server_id.as_ref()));
-            self.situation.end_wait();
+            self.paxos.update_start_history(id, |history| history.record_recipient(server_id.as_ref()));
+            self.inputs.end_wait();
         } else if matches!(decision, Decision::Wait { .. }) {
-            self.situation.note_wait(now);
+            self.inputs.record_waiting(now);
         }
         self.finish_input(now);
         decision
@@ -270,13 +275,13 @@ impl Bootstrap {
     /// Records that the local server is about to be started, and returns the decision to start it with. The caller must
     /// start the server only after the record is saved, and not at all if the decision is to wait.
     pub fn server_begins(&mut self, report: ServerReport, now: Instant) -> Decision {
-        self.situation.set_begins(true);
+        self.inputs.set_starting(true);
         self.server_attests(report, now);
-        self.situation.set_begins(false);
+        self.inputs.set_starting(false);
         let decision = self.outcome.decision.clone();
         if let Some(id) = decision.group().map(|group| group.cluster_id) {
-            let is_claim = !self.agreement.knowledge().foundings.contains_key(&id);
-            self.note_begun(id, is_claim && matches!(decision, Decision::Join(_)));
+            let is_claim = !self.paxos.replicated_state().foundings.contains_key(&id);
+            self.record_server_started(id, is_claim && matches!(decision, Decision::Join(_)));
             self.finish_input(now);
         }
         decision
@@ -288,9 +293,9 @@ impl Bootstrap {
     /// Fails if the report is about another cluster, names an unknown voter or names a voter twice. The report is then
     /// not stored.
     pub fn established(&mut self, report: &EstablishedReport, now: Instant) -> Result<(), ReportRefused> {
-        let result = self.take_report(report);
+        let result = self.apply_established_report(report);
         let refused = matches!(result, Err(ReportRefused::OtherCluster { .. }));
-        self.situation.set_misreported(refused.then_some(report.cluster_id));
+        self.inputs.set_misreported(refused.then_some(report.cluster_id));
         self.finish_input(now);
         result
     }
@@ -298,7 +303,7 @@ impl Bootstrap {
     /// Sets the local server's own voter list, for comparison with the list that the agents use. It is kept in memory
     /// only and is not replicated.
     pub fn server_lists(&mut self, list: Option<EstablishedReport>, now: Instant) {
-        self.situation.set_server_list(list);
+        self.inputs.set_server_list(list);
         self.finish_input(now);
     }
 
@@ -306,14 +311,14 @@ impl Bootstrap {
     ///
     /// # Errors
     /// Fails if `kept` is not an active cluster.
-    pub fn resolve(&mut self, kept: ClusterId, by: Speaker, now: Instant) -> Result<(), ResolveRefused> {
-        let standing = self.agreement.record().standing();
-        if !standing.clusters.contains_key(&kept) {
+    pub fn resolve(&mut self, kept: ClusterId, by: Author, now: Instant) -> Result<(), ResolveRefused> {
+        let active = self.paxos.record().active_clusters();
+        if !active.clusters.contains_key(&kept) {
             return Err(ResolveRefused::Unknown(kept));
         }
-        let offers = self.offers().into_iter().map(|offer| offer.founding.id());
-        let given_up = standing.clusters.keys().copied().chain(offers).filter(|id| *id != kept).collect();
-        self.speak(Said::Keep { kept, given_up }, by, now);
+        let offers = self.offers().into_iter().map(|proposal| proposal.founding.id());
+        let given_up = active.clusters.keys().copied().chain(offers).filter(|id| *id != kept).collect();
+        self.issue_directive(DirectiveAction::Keep { kept, given_up }, by, now);
         Ok(())
     }
 
@@ -321,12 +326,12 @@ impl Bootstrap {
     ///
     /// # Errors
     /// Fails if `id` is neither an active cluster nor a proposed override.
-    pub fn give_up(&mut self, id: ClusterId, by: Speaker, now: Instant) -> Result<(), ResolveRefused> {
-        let is_offered = self.offers().iter().any(|offer| offer.founding.id() == id);
-        if !is_offered && !self.agreement.record().standing().clusters.contains_key(&id) {
+    pub fn give_up(&mut self, id: ClusterId, by: Author, now: Instant) -> Result<(), ResolveRefused> {
+        let is_offered = self.offers().iter().any(|proposal| proposal.founding.id() == id);
+        if !is_offered && !self.paxos.record().active_clusters().clusters.contains_key(&id) {
             return Err(ResolveRefused::Unknown(id));
         }
-        self.speak(Said::Over(id), by, now);
+        self.issue_directive(DirectiveAction::Over(id), by, now);
         Ok(())
     }
 
@@ -335,9 +340,9 @@ impl Bootstrap {
     ///
     /// # Errors
     /// Fails if the node is alive, or if the node or address is not counted.
-    pub fn vouch(&mut self, gone: Gone, by: Speaker, now: Instant) -> Result<(), VouchRefused> {
-        let said = departure::vouched(gone, &self.situation)?;
-        self.speak(said, by, now);
+    pub fn vouch(&mut self, gone: GoneTarget, by: Author, now: Instant) -> Result<(), VouchRefused> {
+        let action = departure::build_gone_directive(gone, &self.inputs)?;
+        self.issue_directive(action, by, now);
         Ok(())
     }
 
@@ -349,13 +354,13 @@ impl Bootstrap {
     pub fn forget(
         &mut self,
         id: NodeId,
-        last: Option<LastLife>,
-        by: Speaker,
+        last: Option<LastNodeGeneration>,
+        by: Author,
         now: Instant,
     ) -> Result<bool, ForgetRefused> {
-        let forgotten = departure::forgotten(id, last, self.agreement.record(), &self.situation)?;
-        self.speak(Said::Forgotten(forgotten), by, now);
-        Ok(self.situation.counted().ids.contains_key(&id))
+        let forgotten = departure::build_tombstone(id, last, self.paxos.record(), &self.inputs)?;
+        self.issue_directive(DirectiveAction::Forgotten(forgotten), by, now);
+        Ok(self.inputs.electorate().ids.contains_key(&id))
     }
 
     /// Returns the record for a new node identity, without this node's id, votes and cluster. The caller must save it,
@@ -363,62 +368,62 @@ impl Bootstrap {
     ///
     /// # Errors
     /// Fails if the cluster has been reported as running and `loss` does not allow data loss.
-    pub fn reset(&self, key: NodeKey, loss: DataLoss, by: Speaker) -> Result<FoundingRecord, ResetRefused> {
+    pub fn reset(&self, key: NodeKey, loss: DataLoss, by: Author) -> Result<BootstrapRecord, ResetRefused> {
         let established = self.outcome.cluster.as_ref().filter(|cluster| cluster.established);
-        let by = Some(by).filter(|_| self.situation.sightings().duplicate.is_none());
+        let by = Some(by).filter(|_| self.inputs.peer_view().duplicate.is_none());
         match established {
             Some(cluster) if loss == DataLoss::Refused => Err(ResetRefused(cluster.id)),
-            _ => Ok(self.agreement.record().retired(key, by)),
+            _ => Ok(self.paxos.record().after_reset(key, by)),
         }
     }
 
     /// Returns the nodes that operators have forgotten, according to the saved record, each with its last generation.
     /// Nodes without a known generation are omitted.
-    pub fn forgotten(&self) -> BTreeMap<NodeId, LastLife> {
-        let forgotten = self.outbox.record().knowledge.forgotten().into_values();
+    pub fn forgotten(&self) -> BTreeMap<NodeId, LastNodeGeneration> {
+        let forgotten = self.outbox.record().knowledge.tombstones_by_node().into_values();
         forgotten.filter_map(|forgotten| Some((forgotten.id, forgotten.last?))).collect()
     }
 
     /// Records evidence that this node's record was copied or rolled back. The node stops voting, unless it already
     /// knows a chosen initial configuration, which makes earlier votes irrelevant.
-    pub fn doubt(&mut self, doubt: Doubt, now: Instant) {
-        self.agreement.doubt(doubt);
+    pub fn doubt(&mut self, distrust: UntrustedRecord, now: Instant) {
+        self.paxos.distrust_record(distrust);
         self.finish_input(now);
     }
 
     /// Returns a record with a new identity to replace this node's, or `None` if giving up the current id would lose
     /// something, such as a vote or the link to the server's data.
-    pub fn afresh(&self, new_key: NodeKey) -> Option<FoundingRecord> {
-        self.agreement.record().afresh(new_key).filter(|_| !self.situation.server_holds_data())
+    pub fn afresh(&self, new_key: NodeKey) -> Option<BootstrapRecord> {
+        self.paxos.record().afresh(new_key).filter(|_| !self.inputs.server_holds_data())
     }
 
     /// Returns the reason why the persistent state cannot be read, trusted or written, if there is one.
     pub fn fault(&self) -> Option<&Reason> {
-        self.situation.fault()
+        self.inputs.fault()
     }
 
     /// Returns true if the replicated state and the local server's start history have no unsaved changes.
     pub fn is_durable(&self) -> bool {
-        let (saved, latest) = (self.outbox.record(), self.agreement.record());
+        let (saved, latest) = (self.outbox.record(), self.paxos.record());
         saved.knowledge == latest.knowledge && saved.notes == latest.notes
     }
 
     /// Returns the record to write to disk, if it has changed.
-    pub fn poll_save(&mut self) -> Option<Unsaved> {
-        if self.situation.fault().is_some() { None } else { self.outbox.poll_save(self.agreement.record()) }
+    pub fn poll_save(&mut self) -> Option<UnsavedRecord> {
+        if self.inputs.fault().is_some() { None } else { self.outbox.poll_save(self.paxos.record()) }
     }
 
     /// Returns the record that [`Self::poll_save`] last returned, or the initial record. For callers that must rewrite
     /// the file because other data in it has changed.
-    pub fn repeat_save(&self) -> Unsaved {
+    pub fn repeat_save(&self) -> UnsavedRecord {
         self.outbox.repeat_save()
     }
 
     /// Confirms that a record is durable, meaning that it would survive a power failure. Releases the messages and the
     /// decision that waited for it, and clears any earlier write failure.
-    pub fn saved(&mut self, unsaved: Unsaved, now: Instant) {
+    pub fn saved(&mut self, unsaved: UnsavedRecord, now: Instant) {
         self.outbox.saved(unsaved);
-        if self.situation.clear_unsaved() {
+        if self.inputs.clear_save_failed() {
             self.finish_input(now);
         } else {
             self.decide();
@@ -432,7 +437,7 @@ impl Bootstrap {
 
     /// Returns the time at which to call [`Self::handle_timeout`], unless another input arrives first.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.pace.wake()
+        self.timers.next_deadline()
     }
 
     /// Returns the decision for the local server, computed from the saved record.
@@ -442,19 +447,22 @@ impl Bootstrap {
 
     /// Returns warnings that need attention but do not prevent the server from acting on the decision.
     pub fn remarks(&self) -> &[Reason] {
-        &self.outcome.remarks
+        &self.outcome.warnings
     }
 
     /// Returns the known operator overrides, each with the founders that have not accepted it.
-    pub fn offers(&self) -> Vec<Offer> {
-        offer::offers(self.agreement.knowledge()).collect()
+    pub fn offers(&self) -> Vec<OverrideProposal> {
+        offer::list_proposals(self.paxos.replicated_state()).collect()
     }
 
     /// Returns the operator directives about clusters, and those that declare a node or address gone if it is not
     /// responding now.
-    pub fn words(&self) -> Vec<Uttered> {
-        let is_answered = |said: &Said| said.gone().is_some_and(|gone| self.situation.answers(gone));
-        word::uttered(&self.agreement.knowledge().words).filter(|word| !is_answered(&word.said)).collect()
+    pub fn words(&self) -> Vec<DirectiveSummary> {
+        let is_answered =
+            |action: &DirectiveAction| action.gone().is_some_and(|gone| self.inputs.is_responding(gone));
+        word::summarize_directives(&self.paxos.replicated_state().words)
+            .filter(|directive| !is_answered(&directive.said))
+            .collect()
     }
 
     /// Returns, for each server that holds data of this node's cluster, the id of its agent.
@@ -471,48 +479,48 @@ impl Bootstrap {
     /// Returns the certificate for the initial configuration of this node's cluster, or `None` if it has none, as for
     /// an adopted cluster.
     pub fn certificate(&self) -> Option<&Certificate> {
-        self.agreement.knowledge().foundings.get(&self.outcome.cluster.as_ref()?.id)
+        self.paxos.replicated_state().foundings.get(&self.outcome.cluster.as_ref()?.id)
     }
 
     /// Returns the digest of the saved replicated state, or `None` if that state is empty.
     pub fn knowledge(&self) -> Option<u64> {
-        self.outbox.record().knowledge.digest(self.situation.config().words)
+        self.outbox.record().knowledge.digest(self.inputs.config().words)
     }
 
     /// Returns the id of the leader's agent, if it has recently sent an admission status for the local server.
     pub fn admits(&self) -> Option<NodeId> {
-        self.situation.admits()
+        self.inputs.admission_sender()
     }
 
     /// Returns true if the local server is joining: it has no data and is waiting to be started, or it has been started
     /// and is not in a voter list yet.
     pub fn server_comes(&self, now: Instant) -> bool {
-        let is_newcomer = self.agreement.record().notes.as_ref().is_some_and(|notes| notes.newcomer);
-        self.situation.is_seen_blank(now) || is_newcomer && self.situation.server_holds_data()
+        let is_newcomer = self.paxos.record().notes.as_ref().is_some_and(|history| history.newcomer);
+        self.inputs.is_empty_and_waiting(now) || is_newcomer && self.inputs.server_holds_data()
     }
 
     /// Returns true if this node has cast a Paxos vote, or is configured so that it may cast one.
     pub fn may_vote(&self) -> bool {
-        let config = self.situation.config();
+        let config = self.inputs.config();
         let takes_part = config.role == Role::Server
-            && config.admission == Admission::Found
-            && config.terms.as_ref().is_some_and(|terms| terms.counts(self.agreement.me()));
+            && config.admission == BootstrapPolicy::Found
+            && config.terms.as_ref().is_some_and(|expectation| expectation.counts(self.paxos.me()));
         takes_part || self.has_voted()
     }
 
     /// Returns true if this node has made a Paxos promise or accept, whether or not that is saved yet.
     pub fn has_voted(&self) -> bool {
-        self.agreement.record().has_voted()
+        self.paxos.record().has_voted()
     }
 
     /// Returns the highest member ordinal ever assigned according to the saved record, or `None` if no cluster is
     /// known.
     pub fn number_on_disk(&self) -> Option<u16> {
-        Some(self.outbox.record().reading().highest_number(self.cluster()?.id))
+        Some(self.outbox.record().authority().highest_ordinal(self.cluster()?.id))
     }
 
     /// Returns whether the local server has reported having data, for publication in gossip.
     pub fn attestation(&self) -> Attestation {
-        self.situation.attestation()
+        self.inputs.attestation()
     }
 }

@@ -2,7 +2,7 @@
 
 /// An enum with a name and a description for each value, from which parsers, help texts and API responses are
 /// generated.
-pub trait Choice: Copy + 'static {
+pub trait StringEnum: Copy + 'static {
     /// All values, in the order in which they are listed.
     const ALL: &'static [Self];
 
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
     use crate::{membership::MemberStatus, node::Role};
 
-    fn check<T: Choice + Display + PartialEq + std::fmt::Debug>() {
+    fn check<T: StringEnum + Display + PartialEq + std::fmt::Debug>() {
         let words: BTreeSet<_> = T::ALL.iter().map(|value| value.word()).collect();
         let meanings: BTreeSet<_> = T::ALL.iter().map(|value| value.meaning()).collect();
         assert_eq!((words.len(), meanings.len()), (T::ALL.len(), T::ALL.len()), "each has its own");
@@ -38,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_read_by_the_word_that_is_shown() {
+    fn values_parse_from_their_display_names() {
         check::<MemberStatus>();
         check::<Role>();
     }

@@ -9,23 +9,23 @@ use std::{
 
 use crate::{
     bootstrap::{
-        Bootstrap, ClusterId, Conflict, DataLoss, EstablishedReport, OverrideRefused, ReportRefused,
-        Sightings, Speaker, Unsaved,
+        Author, Bootstrap, ClusterId, Conflict, DataLoss, EstablishedReport, OverrideRefused, PeerView,
+        ReportRefused, UnsavedRecord,
     },
     gossip::{Gossip, MetadataError, MetadataTooLarge, Timing, decode, encode},
     machine::Machine,
     membership::Metadata,
     node::NodeId,
-    wire::{Key, KeyState, Keyring, Secrecy},
+    wire::{EncryptionStatus, Key, KeyState, Keyring},
 };
 
 pub(crate) mod bootstrap {
     use serde::{Deserialize, Serialize};
 
-    pub use crate::bootstrap::{BallotTiming as Timing, FoundingRecord as Record, Sightings as View};
+    pub use crate::bootstrap::{BallotTiming as Timing, BootstrapRecord as Record, PeerView as View};
     use crate::bootstrap::{ClusterId, ServerId};
 
-    /// A note that a server was told to initialise a cluster. Superseded by [`Notes`](crate::bootstrap::Notes).
+    /// A note that a server was told to initialise a cluster. Superseded by [`StartHistory`](crate::bootstrap::StartHistory).
     #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
     #[serde(deny_unknown_fields)]
     pub struct Claim {
@@ -47,8 +47,8 @@ pub(crate) mod bootstrap {
 
 pub(crate) mod gossip {
     pub use crate::{
-        membership::{FoundingNews, Metadata},
-        wire::Stranger,
+        membership::{BootstrapSummary, Metadata},
+        wire::ForeignSender,
     };
 }
 
@@ -65,13 +65,13 @@ impl Bootstrap {
 
     /// The former name of [`Self::handle_sightings`].
     #[deprecated(note = "use `handle_sightings`")]
-    pub fn handle_view(&mut self, view: Sightings, now: Instant) {
+    pub fn handle_view(&mut self, view: PeerView, now: Instant) {
         self.handle_sightings(view, now);
     }
 
     /// The former name of [`Self::poll_save`].
     #[deprecated(note = "use `poll_save`")]
-    pub fn poll_persist(&mut self) -> Option<Unsaved> {
+    pub fn poll_persist(&mut self) -> Option<UnsavedRecord> {
         self.poll_save()
     }
 }
@@ -121,7 +121,7 @@ impl Machine {
         founders: &BTreeSet<NodeId>,
         now: Instant,
     ) -> Result<ClusterId, OverrideRefused> {
-        self.bootstrap().override_founders(founders, DataLoss::Refused, Speaker::default(), now)
+        self.bootstrap().override_founders(founders, DataLoss::Refused, Author::default(), now)
     }
 
     /// The former name of [`Self::save_failed`].
@@ -166,7 +166,7 @@ impl NodeId {
     }
 }
 
-impl Secrecy {
+impl EncryptionStatus {
     /// Returns the encryption status of `gossip`.
     #[deprecated(note = "use `Machine::secrecy`")]
     pub fn of(gossip: &Gossip) -> Self {

@@ -4,10 +4,10 @@
 //! the membership change requests that operators submit at other agents. No consensus is involved: the responses are
 //! used for one membership change and then discarded.
 //!
-//! Drive it with [`Council::survey`], [`Council::tell`], [`Council::wish`] and [`Council::answer_wish`], and pass
-//! incoming messages to [`Council::handle`]. After each call, send the messages from [`Council::poll_talk`] and process
-//! the events from [`Council::poll_event`]. Call [`Council::handle_timeout`] at the time given by
-//! [`Council::poll_timeout`].
+//! Drive it with [`MembershipRpc::survey`], [`MembershipRpc::tell`], [`MembershipRpc::wish`] and [`MembershipRpc::answer_wish`], and pass
+//! incoming messages to [`MembershipRpc::handle`]. After each call, send the messages from [`MembershipRpc::poll_talk`] and process
+//! the events from [`MembershipRpc::poll_event`]. Call [`MembershipRpc::handle_timeout`] at the time given by
+//! [`MembershipRpc::poll_timeout`].
 
 mod talk;
 
@@ -18,55 +18,58 @@ use std::{
 
 use rand::{RngExt as _, rngs::StdRng};
 
-use self::talk::{About, Answer, Question, Talk};
-pub use self::talk::{Account, Granted, Outcome, State, Verb, Verdict, Way, Wish};
-use crate::{bootstrap::Admittance, node::NodeId};
+pub use self::talk::{
+    AgentStatusReport, ChangeOperation, ChangeRequest, ChangeResponse, ChangeResult, ChangeResultKind,
+    ProbedPath, ReportedServerState,
+};
+use self::talk::{CborNodeId, MembershipRpcMessage, SurveyRequest, SurveyResponse};
+use crate::{bootstrap::AdmissionStatus, node::NodeId};
 
 /// Delay before a status request is sent again to an agent that has not responded. TCP retransmits a lost segment after
 /// 200 ms.
-const AGAIN_AFTER: Duration = Duration::from_millis(400);
+const RESEND_DELAY: Duration = Duration::from_millis(400);
 /// Timeout for a status survey, after which agents that have not responded are omitted. It exceeds three
 /// intercontinental round trips of 300 ms.
-const ANSWERED_WITHIN: Duration = Duration::from_millis(1_200);
+const SURVEY_TIMEOUT: Duration = Duration::from_millis(1_200);
 /// Lifetime of the ticket that authorises a plan. It gives the operator time to read the plan before confirming it.
-const TICKET_FOR: Duration = Duration::from_secs(120);
+const TICKET_LIFETIME: Duration = Duration::from_secs(120);
 /// Limit on stored tickets, on pending forwarded requests, and on the agents that one survey queries or asks about.
 pub const MOST: usize = 64;
 /// Maximum length in bytes of the node id or name in a membership change request.
-const MOST_NAME: usize = 128;
+const MAX_NAME_LEN: usize = 128;
 
 /// An event from the membership RPC that the caller must handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// The survey with this id has finished. Carries the status reports of the agents that responded.
-    Surveyed(u64, BTreeMap<NodeId, Account>),
-    /// Another agent forwarded an operator's membership change request. Respond with [`Council::answer_wish`].
-    Wished(NodeId, Wish),
+    Surveyed(u64, BTreeMap<NodeId, AgentStatusReport>),
+    /// Another agent forwarded an operator's membership change request. Respond with [`MembershipRpc::answer_wish`].
+    Wished(NodeId, ChangeRequest),
     /// A response has arrived to the membership change request that this agent forwarded under this id.
-    Outcome(u64, Outcome),
+    Outcome(u64, ChangeResponse),
 }
 
 /// Result of passing an incoming message to the membership RPC.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Taken {
+pub enum RpcDispatch {
     /// The bytes are not a membership RPC message.
     Foreign,
     /// The message was handled.
     Here,
     /// The message carries the local server's membership status, which the caller must process.
-    Word(Box<Admittance>),
+    Word(Box<AdmissionStatus>),
 }
 
 /// The local state that is needed to answer membership RPC requests.
-pub struct View<'a> {
+pub struct RpcContext<'a> {
     /// State of the local server.
-    pub server: State,
+    pub server: ReportedServerState,
     /// Highest assigned member ordinal that this agent has persisted.
     pub number: Option<u16>,
     /// Returns true if a node is active in the local gossip view.
     pub is_active: &'a dyn Fn(NodeId) -> bool,
     /// Returns the result of the last probe of an active node.
-    pub way: &'a dyn Fn(NodeId) -> Option<Way>,
+    pub way: &'a dyn Fn(NodeId) -> Option<ProbedPath>,
     /// Returns true if a node may submit membership change requests: either gossip is encrypted, or the node is a
     /// voter's agent.
     pub may_wish: &'a dyn Fn(NodeId) -> bool,
@@ -75,45 +78,45 @@ pub struct View<'a> {
 /// A status survey in progress: one request sent to several agents, and the responses so far.
 #[derive(Debug)]
 struct Survey {
-    question: Question,
+    request: SurveyRequest,
     missing: BTreeSet<NodeId>,
-    accounts: BTreeMap<NodeId, Account>,
-    again_at: Option<Instant>,
-    ends_at: Instant,
+    reports: BTreeMap<NodeId, AgentStatusReport>,
+    resend_at: Option<Instant>,
+    deadline: Instant,
 }
 
 /// A single-use, expiring authorisation for one agent to have a plan applied.
 #[derive(Debug)]
 struct Ticket {
-    of: NodeId,
-    ends_at: Instant,
+    holder: NodeId,
+    expires_at: Instant,
 }
 
 /// One agent's sans-IO state machine for the membership RPC.
 #[derive(Debug)]
-pub struct Council {
+pub struct MembershipRpc {
     rng: StdRng,
     survey: Option<Survey>,
     /// Forwarded membership change requests that await a response: the destination of each, keyed by request id.
-    wishes: BTreeMap<u64, NodeId>,
+    forwarded_requests: BTreeMap<u64, NodeId>,
     tickets: BTreeMap<u64, Ticket>,
     /// Last log index applied by the local server.
     applied: Option<u64>,
-    talk: VecDeque<(NodeId, Talk)>,
+    outbox: VecDeque<(NodeId, MembershipRpcMessage)>,
     events: VecDeque<Event>,
 }
 
-impl Council {
+impl MembershipRpc {
     /// Creates an idle instance. Request ids are random, so a response from before a restart cannot match a new
     /// request.
     pub fn new(rng: StdRng) -> Self {
         Self {
             rng,
             survey: None,
-            wishes: BTreeMap::new(),
+            forwarded_requests: BTreeMap::new(),
             tickets: BTreeMap::new(),
             applied: None,
-            talk: VecDeque::new(),
+            outbox: VecDeque::new(),
             events: VecDeque::new(),
         }
     }
@@ -128,16 +131,16 @@ impl Council {
     pub fn survey(&mut self, asked: BTreeSet<NodeId>, about: &BTreeSet<NodeId>, now: Instant) -> u64 {
         self.end_survey();
         let number = self.rng.random();
-        let about = about.iter().take(MOST).copied().map(About).collect();
+        let about = about.iter().take(MOST).copied().map(CborNodeId).collect();
         let missing: BTreeSet<NodeId> = asked.into_iter().take(MOST).collect();
         let survey = Survey {
-            question: Question { number, about },
+            request: SurveyRequest { request_id: number, about },
             missing,
-            accounts: BTreeMap::new(),
-            again_at: Some(now + AGAIN_AFTER),
-            ends_at: now + ANSWERED_WITHIN,
+            reports: BTreeMap::new(),
+            resend_at: Some(now + RESEND_DELAY),
+            deadline: now + SURVEY_TIMEOUT,
         };
-        self.ask(&survey);
+        self.send_status_requests(&survey);
         let is_over = survey.missing.is_empty();
         self.survey = Some(survey);
         if is_over {
@@ -147,82 +150,95 @@ impl Council {
     }
 
     /// Sends an agent the membership status of its server.
-    pub fn tell(&mut self, to: NodeId, word: Admittance) {
-        self.talk.push_back((to, Talk::Word(Box::new(word))));
+    pub fn tell(&mut self, to: NodeId, word: AdmissionStatus) {
+        self.outbox.push_back((to, MembershipRpcMessage::AdmissionStatus(Box::new(word))));
     }
 
     /// Forwards an operator's membership change request to the leader's agent. Returns the request id that the response
     /// will carry.
-    pub fn wish(&mut self, to: NodeId, verb: Verb, node: String, ticket: Option<u64>) -> u64 {
+    pub fn wish(&mut self, to: NodeId, operation: ChangeOperation, node: String, ticket: Option<u64>) -> u64 {
         let number = self.rng.random();
-        if self.wishes.len() >= MOST {
-            self.wishes.pop_first();
+        if self.forwarded_requests.len() >= MOST {
+            self.forwarded_requests.pop_first();
         }
-        self.wishes.insert(number, to);
-        self.talk.push_back((to, Talk::Wish(Wish { number, verb, node, ticket })));
+        self.forwarded_requests.insert(number, to);
+        self.outbox.push_back((
+            to,
+            MembershipRpcMessage::ChangeRequest(ChangeRequest {
+                request_id: number,
+                verb: operation,
+                node,
+                ticket,
+            }),
+        ));
         number
     }
 
     /// Responds to a membership change request that another agent forwarded. If the response is a plan, issues a ticket
     /// for applying it.
-    pub fn answer_wish(&mut self, to: NodeId, wish: &Wish, granted: Granted, now: Instant) {
-        let Granted { verdict, text, newcomer } = granted;
-        let ticket = (verdict == Verdict::Plan).then(|| self.rng.random());
+    pub fn answer_wish(&mut self, to: NodeId, request: &ChangeRequest, granted: ChangeResult, now: Instant) {
+        let ChangeResult { verdict, text, newcomer: joiner } = granted;
+        let ticket = (verdict == ChangeResultKind::Plan).then(|| self.rng.random());
         if let Some(ticket) = ticket {
-            self.tickets.retain(|_, ticket| ticket.ends_at > now);
+            self.tickets.retain(|_, ticket| ticket.expires_at > now);
             if self.tickets.len() >= MOST {
                 self.tickets.pop_first();
             }
-            self.tickets.insert(ticket, Ticket { of: to, ends_at: now + TICKET_FOR });
+            self.tickets.insert(ticket, Ticket { holder: to, expires_at: now + TICKET_LIFETIME });
         }
-        let outcome = Outcome { number: wish.number, verdict, text, ticket, newcomer };
-        self.talk.push_back((to, Talk::Outcome(outcome)));
+        let outcome =
+            ChangeResponse { request_id: request.request_id, verdict, text, ticket, newcomer: joiner };
+        self.outbox.push_back((to, MembershipRpcMessage::ChangeResponse(outcome)));
     }
 
     /// Decodes and handles an incoming message.
-    pub fn handle(&mut self, from: NodeId, bytes: &[u8], view: &View<'_>, now: Instant) -> Taken {
-        let Some(talk) = Talk::read(bytes) else { return Taken::Foreign };
-        match talk {
-            Talk::Question(question) => {
-                let account = self.account(&question, view);
-                let answer = Answer { number: question.number, account };
-                self.talk.push_back((from, Talk::Answer(answer)));
+    pub fn handle(&mut self, from: NodeId, bytes: &[u8], view: &RpcContext<'_>, now: Instant) -> RpcDispatch {
+        let Some(message) = MembershipRpcMessage::from_bytes(bytes) else { return RpcDispatch::Foreign };
+        match message {
+            MembershipRpcMessage::SurveyRequest(request) => {
+                let account = self.status_report(&request, view);
+                let response = SurveyResponse { request_id: request.request_id, report: account };
+                self.outbox.push_back((from, MembershipRpcMessage::SurveyResponse(response)));
             }
-            Talk::Answer(Answer { number, account }) => self.take_account(from, number, account),
-            Talk::Word(word) => return Taken::Word(word),
-            Talk::Wish(wish) => self.take_wish(from, wish, view, now),
-            Talk::Outcome(outcome) => {
-                if self.wishes.get(&outcome.number) == Some(&from) {
-                    self.wishes.remove(&outcome.number);
-                    self.events.push_back(Event::Outcome(outcome.number, outcome));
+            MembershipRpcMessage::SurveyResponse(SurveyResponse { request_id: number, report: account }) => {
+                self.handle_status_report(from, number, account)
+            }
+            MembershipRpcMessage::AdmissionStatus(word) => return RpcDispatch::Word(word),
+            MembershipRpcMessage::ChangeRequest(change_request) => {
+                self.handle_change_request(from, change_request, view, now)
+            }
+            MembershipRpcMessage::ChangeResponse(outcome) => {
+                if self.forwarded_requests.get(&outcome.request_id) == Some(&from) {
+                    self.forwarded_requests.remove(&outcome.request_id);
+                    self.events.push_back(Event::Outcome(outcome.request_id, outcome));
                 }
             }
         }
-        Taken::Here
+        RpcDispatch::Here
     }
 
     /// Resends the current survey's unanswered requests, or finishes the survey, if the corresponding deadline has
     /// passed.
     pub fn handle_timeout(&mut self, now: Instant) {
         let Some(survey) = &mut self.survey else { return };
-        if survey.ends_at <= now {
+        if survey.deadline <= now {
             return self.end_survey();
         }
-        if survey.again_at.take_if(|at| *at <= now).is_some() {
+        if survey.resend_at.take_if(|at| *at <= now).is_some() {
             let survey = self.survey.take();
-            survey.iter().for_each(|survey| self.ask(survey));
+            survey.iter().for_each(|survey| self.send_status_requests(survey));
             self.survey = survey;
         }
     }
 
     /// Returns the time at which `handle_timeout` must be called next.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.survey.as_ref().map(|survey| survey.again_at.unwrap_or(survey.ends_at))
+        self.survey.as_ref().map(|survey| survey.resend_at.unwrap_or(survey.deadline))
     }
 
     /// Returns the next encoded message to send, with its destination.
     pub fn poll_talk(&mut self) -> Option<(NodeId, Vec<u8>)> {
-        self.talk.pop_front().map(|(to, talk)| (to, talk.write()))
+        self.outbox.pop_front().map(|(to, message)| (to, message.to_bytes()))
     }
 
     /// Returns the next pending event.
@@ -230,28 +246,28 @@ impl Council {
         self.events.pop_front()
     }
 
-    fn ask(&mut self, survey: &Survey) {
-        let question = |to: &NodeId| (*to, Talk::Question(survey.question.clone()));
-        self.talk.extend(survey.missing.iter().map(question));
+    fn send_status_requests(&mut self, survey: &Survey) {
+        let question = |to: &NodeId| (*to, MembershipRpcMessage::SurveyRequest(survey.request.clone()));
+        self.outbox.extend(survey.missing.iter().map(question));
     }
 
-    fn account(&self, question: &Question, view: &View<'_>) -> Account {
-        let is_away = |about: &&About| !(view.is_active)(about.0);
-        Account {
+    fn status_report(&self, request: &SurveyRequest, view: &RpcContext<'_>) -> AgentStatusReport {
+        let is_away = |about: &&CborNodeId| !(view.is_active)(about.0);
+        AgentStatusReport {
             server: view.server,
             applied: self.applied,
             number: view.number,
-            away: question.about.iter().take(MOST).filter(is_away).copied().collect(),
-            ways: question.about.iter().take(MOST).filter_map(|about| (view.way)(about.0)).collect(),
+            inactive: request.about.iter().take(MOST).filter(is_away).copied().collect(),
+            ways: request.about.iter().take(MOST).filter_map(|about| (view.way)(about.0)).collect(),
         }
     }
 
-    fn take_account(&mut self, from: NodeId, number: u64, account: Account) {
-        let Some(survey) = self.survey.as_mut().filter(|survey| survey.question.number == number) else {
+    fn handle_status_report(&mut self, from: NodeId, number: u64, report: AgentStatusReport) {
+        let Some(survey) = self.survey.as_mut().filter(|survey| survey.request.request_id == number) else {
             return;
         };
         if survey.missing.remove(&from) {
-            survey.accounts.insert(from, account);
+            survey.reports.insert(from, report);
         }
         if survey.missing.is_empty() {
             self.end_survey();
@@ -259,17 +275,23 @@ impl Council {
     }
 
     fn end_survey(&mut self) {
-        if let Some(Survey { question, accounts, .. }) = self.survey.take() {
-            self.events.push_back(Event::Surveyed(question.number, accounts));
+        if let Some(Survey { request: question, reports: accounts, .. }) = self.survey.take() {
+            self.events.push_back(Event::Surveyed(question.request_id, accounts));
         }
     }
 
     /// Validates a forwarded membership change request, and emits an event or a refusal. Any authorised agent may ask
     /// for a plan. Applying the plan needs its single-use ticket, so a replayed request has no effect.
-    fn take_wish(&mut self, from: NodeId, wish: Wish, view: &View<'_>, now: Instant) {
-        let refuse = |text: &str| Outcome {
-            number: wish.number,
-            verdict: Verdict::Refused,
+    fn handle_change_request(
+        &mut self,
+        from: NodeId,
+        request: ChangeRequest,
+        view: &RpcContext<'_>,
+        now: Instant,
+    ) {
+        let refuse = |text: &str| ChangeResponse {
+            request_id: request.request_id,
+            verdict: ChangeResultKind::Refused,
             text: text.to_owned(),
             ticket: None,
             newcomer: None,
@@ -279,19 +301,19 @@ impl Council {
                 "without --encrypt-key-file membership change requests are only accepted from the agents of voters: \
                  run the command on one of them",
             ))
-        } else if wish.node.len() > MOST_NAME {
+        } else if request.node.len() > MAX_NAME_LEN {
             Some(refuse(
                 "the name is too long for a node name: use the name that `chronik-agent members` shows",
             ))
         } else {
-            let ticket = wish.ticket.map(|id| self.tickets.remove(&id));
-            let is_valid = |ticket: &Ticket| ticket.of == from && ticket.ends_at > now;
+            let ticket = request.ticket.map(|id| self.tickets.remove(&id));
+            let is_valid = |ticket: &Ticket| ticket.holder == from && ticket.expires_at > now;
             let is_void = ticket.is_some_and(|ticket| !ticket.as_ref().is_some_and(is_valid));
             is_void.then(|| refuse("the plan has expired: ask for a new one"))
         };
         match refused {
-            Some(outcome) => self.talk.push_back((from, Talk::Outcome(outcome))),
-            None => self.events.push_back(Event::Wished(from, wish)),
+            Some(outcome) => self.outbox.push_back((from, MembershipRpcMessage::ChangeResponse(outcome))),
+            None => self.events.push_back(Event::Wished(from, request)),
         }
     }
 }
@@ -314,100 +336,111 @@ mod tests {
         Instant::now()
     }
 
-    fn view() -> View<'static> {
-        View {
-            server: State::Waiting,
+    fn view() -> RpcContext<'static> {
+        RpcContext {
+            server: ReportedServerState::Waiting,
             number: Some(3),
             is_active: &|node| node != id(9),
-            way: &|to| (to == id(5)).then_some(Way { to, by: Some(Reach::Stream), rtt_us: None }),
+            way: &|to| (to == id(5)).then_some(ProbedPath { to, by: Some(Reach::Stream), rtt_us: None }),
             may_wish: &|node| node != id(8),
         }
     }
 
-    fn council(seed: u64) -> Council {
-        Council::new(StdRng::seed_from_u64(seed))
+    fn new_rpc(seed: u64) -> MembershipRpc {
+        MembershipRpc::new(StdRng::seed_from_u64(seed))
     }
 
     #[test]
-    fn a_survey_asks_twice_and_ends_with_those_that_have_answered() {
-        let (mut asks, mut answers, now) = (council(1), council(2), now());
+    fn survey_retries_once_and_returns_received_reports() {
+        let (mut asks, mut answers, now) = (new_rpc(1), new_rpc(2), now());
         answers.note_applied(Some(7));
         let number = asks.survey([id(2), id(3)].into(), &[id(2), id(9)].into(), now);
         let (to, question) = asks.poll_talk().unwrap();
         assert_eq!(to, id(2));
-        assert_eq!(answers.handle(id(1), &question, &view(), now), Taken::Here);
+        assert_eq!(answers.handle(id(1), &question, &view(), now), RpcDispatch::Here);
         let (to, answer) = answers.poll_talk().unwrap();
         assert_eq!(to, id(1));
         asks.handle(id(4), &answer, &view(), now);
         asks.handle(id(2), &answer, &view(), now);
         assert_eq!(asks.poll_talk().map(|(to, _)| to), Some(id(3)));
         assert_eq!((asks.poll_event(), asks.poll_talk()), (None, None));
-        asks.handle_timeout(now + AGAIN_AFTER);
+        asks.handle_timeout(now + RESEND_DELAY);
         assert_eq!(asks.poll_talk().map(|(to, _)| to), Some(id(3)), "who has answered is not asked again");
-        asks.handle_timeout(now + ANSWERED_WITHIN);
-        let Some(Event::Surveyed(of, accounts)) = asks.poll_event() else { panic!("no end") };
-        assert_eq!((of, accounts.keys().copied().collect::<Vec<_>>()), (number, vec![id(2)]));
+        asks.handle_timeout(now + SURVEY_TIMEOUT);
+        let Some(Event::Surveyed(of, reports)) = asks.poll_event() else { panic!("no end") };
+        assert_eq!((of, reports.keys().copied().collect::<Vec<_>>()), (number, vec![id(2)]));
     }
 
     #[test]
-    fn a_silent_agent_is_left_out() {
-        let (mut asks, now) = (council(1), now());
+    fn survey_omits_unresponsive_agent() {
+        let (mut asks, now) = (new_rpc(1), now());
         let number = asks.survey([id(3)].into(), &BTreeSet::new(), now);
         assert!(asks.poll_talk().is_some());
-        asks.handle_timeout(now + AGAIN_AFTER);
+        asks.handle_timeout(now + RESEND_DELAY);
         assert_eq!(asks.poll_talk().map(|(to, _)| to), Some(id(3)), "once more");
-        asks.handle_timeout(now + ANSWERED_WITHIN);
+        asks.handle_timeout(now + SURVEY_TIMEOUT);
         assert_eq!(asks.poll_event(), Some(Event::Surveyed(number, BTreeMap::new())));
         assert_eq!(asks.poll_timeout(), None);
-        assert_eq!(asks.handle(id(3), &[0xa0], &view(), now), Taken::Foreign, "a map is of the founding");
+        assert_eq!(
+            asks.handle(id(3), &[0xa0], &view(), now),
+            RpcDispatch::Foreign,
+            "a map is of the founding"
+        );
     }
 
     #[test]
-    fn an_account_says_who_is_away_and_how_the_server_is() {
-        let (mut asks, mut answers, now) = (council(1), council(2), now());
+    fn status_report_has_server_state_and_inactive_nodes() {
+        let (mut asks, mut answers, now) = (new_rpc(1), new_rpc(2), now());
         answers.note_applied(Some(7));
         let number = asks.survey([id(2)].into(), &[id(5), id(9)].into(), now);
         let (_, question) = asks.poll_talk().unwrap();
         answers.handle(id(1), &question, &view(), now);
         let (_, answer) = answers.poll_talk().unwrap();
         asks.handle(id(2), &answer, &view(), now);
-        let Some(Event::Surveyed(of, accounts)) = asks.poll_event() else { panic!("no end") };
-        let account = &accounts[&id(2)];
-        assert_eq!((of, account.server, account.applied), (number, State::Waiting, Some(7)));
-        assert_eq!(account.number, Some(3));
-        assert!(account.has_away(id(9)) && !account.has_away(id(5)));
-        assert_eq!(account.ways, [Way { to: id(5), by: Some(Reach::Stream), rtt_us: None }]);
+        let Some(Event::Surveyed(of, reports)) = asks.poll_event() else { panic!("no end") };
+        let report = &reports[&id(2)];
+        assert_eq!((of, report.server, report.applied), (number, ReportedServerState::Waiting, Some(7)));
+        assert_eq!(report.number, Some(3));
+        assert!(report.has_away(id(9)) && !report.has_away(id(5)));
+        assert_eq!(report.ways, [ProbedPath { to: id(5), by: Some(Reach::Stream), rtt_us: None }]);
     }
 
     #[test]
-    fn a_step_needs_the_ticket_of_its_plan_and_each_serves_once() {
-        let (mut wishes, mut grants, now) = (council(1), council(2), now());
+    fn applying_plan_requires_its_single_use_ticket() {
+        let (mut requests, mut grants, now) = (new_rpc(1), new_rpc(2), now());
         let mut say = |ticket, at| {
-            wishes.wish(id(2), Verb::Remove, "c".to_owned(), ticket);
-            let (_, wish) = wishes.poll_talk().unwrap();
-            grants.handle(id(1), &wish, &view(), at);
-            let verdict = if ticket.is_some() { Verdict::Made } else { Verdict::Plan };
-            if let Some(Event::Wished(from, wish)) = grants.poll_event() {
-                assert_eq!((from, wish.verb, wish.node.as_str()), (id(1), Verb::Remove, "c"));
-                let granted = Granted { verdict, text: "first".to_owned(), newcomer: None };
-                grants.answer_wish(from, &wish, granted, at);
+            requests.wish(id(2), ChangeOperation::Remove, "c".to_owned(), ticket);
+            let (_, request) = requests.poll_talk().unwrap();
+            grants.handle(id(1), &request, &view(), at);
+            let verdict = if ticket.is_some() { ChangeResultKind::Made } else { ChangeResultKind::Plan };
+            if let Some(Event::Wished(from, request)) = grants.poll_event() {
+                assert_eq!(
+                    (from, request.verb, request.node.as_str()),
+                    (id(1), ChangeOperation::Remove, "c")
+                );
+                let granted = ChangeResult { verdict, text: "first".to_owned(), newcomer: None };
+                grants.answer_wish(from, &request, granted, at);
             }
             let (_, outcome) = grants.poll_talk().unwrap();
-            wishes.handle(id(3), &outcome, &view(), at);
-            assert_eq!(wishes.poll_event(), None, "it was asked of another");
-            wishes.handle(id(2), &outcome, &view(), at);
-            let Some(Event::Outcome(_, outcome)) = wishes.poll_event() else { panic!("no outcome") };
+            requests.handle(id(3), &outcome, &view(), at);
+            assert_eq!(requests.poll_event(), None, "it was asked of another");
+            requests.handle(id(2), &outcome, &view(), at);
+            let Some(Event::Outcome(_, outcome)) = requests.poll_event() else { panic!("no outcome") };
             outcome
         };
         let plan = say(None, now);
-        assert_eq!((plan.verdict, plan.text.as_str()), (Verdict::Plan, "first"));
-        assert_eq!(say(plan.ticket, now).verdict, Verdict::Made);
-        assert_eq!(say(plan.ticket, now).verdict, Verdict::Refused, "it was used");
+        assert_eq!((plan.verdict, plan.text.as_str()), (ChangeResultKind::Plan, "first"));
+        assert_eq!(say(plan.ticket, now).verdict, ChangeResultKind::Made);
+        assert_eq!(say(plan.ticket, now).verdict, ChangeResultKind::Refused, "it was used");
         let late = say(None, now);
-        assert_eq!(say(late.ticket, now + TICKET_FOR).verdict, Verdict::Refused, "it is too old");
-        wishes.wish(id(2), Verb::Add, "d".to_owned(), None);
-        let (_, wish) = wishes.poll_talk().unwrap();
-        grants.handle(id(8), &wish, &view(), now);
+        assert_eq!(
+            say(late.ticket, now + TICKET_LIFETIME).verdict,
+            ChangeResultKind::Refused,
+            "it is too old"
+        );
+        requests.wish(id(2), ChangeOperation::Add, "d".to_owned(), None);
+        let (_, request) = requests.poll_talk().unwrap();
+        grants.handle(id(8), &request, &view(), now);
         assert_eq!(grants.poll_event(), None, "a stranger");
     }
 }

@@ -9,7 +9,7 @@ mod replay;
 use std::time::Instant;
 
 use crate::{
-    bootstrap::{self, FoundingRecord},
+    bootstrap::{self, BootstrapRecord},
     gossip,
     node::ClusterName,
     signing::fixture::key,
@@ -86,10 +86,10 @@ pub fn frame(data: &[u8]) {
 }
 
 /// Fuzzes bootstrap messages: each one that decodes must survive a round trip, and must also be accepted by
-/// `Message::open`, which skips some verification.
+/// `Message::decode_and_verify`, which skips some verification.
 pub fn founding(data: &[u8]) {
-    let record = FoundingRecord::blank(key(1));
-    let open = |bytes: &[u8]| bootstrap::Message::open(bytes, &record, true, |_| true).is_ok();
+    let record = BootstrapRecord::blank(key(1));
+    let open = |bytes: &[u8]| bootstrap::Message::decode_and_verify(bytes, &record, true, |_| true).is_ok();
     open(data);
     if let Ok(message) = minicbor::decode::<bootstrap::Message>(data) {
         let bytes = minicbor::to_vec(&message).expect("writing to a vector cannot fail");
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_comes_is_read_or_refused() {
+    fn fuzz_corpus_replays_without_panics() {
         for (name, target) in TARGETS {
             replay::replay(name, target);
         }

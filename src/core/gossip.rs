@@ -47,24 +47,24 @@ mod timing;
 use std::{net::SocketAddr, sync::Arc, time::Instant};
 
 use self::{
-    action::{Action, Purpose, Question},
-    facts::facts,
-    parts::{Parts, Phase},
+    action::{Action, DialPurpose, OutboundRequest},
+    facts::gossip_context,
+    parts::{GossipComponents, GossipPhase},
     state::Request,
 };
 pub use self::{
-    dials::DialUse,
+    dials::DialStats,
     metadata::{MAX_METADATA, MAX_RUMOUR, MetadataError, MetadataTooLarge, decode, encode},
-    output::{Dial, Event, ExchangeId, JoinId, KeysId, NoAnswer, Transmit},
+    output::{Dial, DialError, Event, ExchangeId, JoinId, KeysId, Transmit},
     peer::{Peer, PeerError},
-    record::{Claimed, LifeProof, ReadRecord, Record, Stamp},
+    record::{GenerationProof, ReadRecord, Record, Stamp, UnverifiedProof},
     settings::Settings,
     swim::foca_adapter::Backlog,
     timing::{REAPED_AFTER, Timing},
 };
-pub use crate::compat::gossip::{FoundingNews, Metadata, Stranger};
+pub use crate::compat::gossip::{BootstrapSummary, ForeignSender, Metadata};
 use crate::{
-    bootstrap::protocols::Protocols,
+    bootstrap::protocols::ProtocolCheckResults,
     counters::Counters,
     membership::{Member, MemberStatus, Membership},
     node::NodeId,
@@ -88,7 +88,7 @@ use crate::{
 /// `course`, and the dispatch loop in `parts` executes the resulting actions.
 pub struct Gossip {
     /// The components, boxed because they are large and this struct is moved several times.
-    parts: Box<Parts>,
+    parts: Box<GossipComponents>,
 }
 
 impl std::fmt::Debug for Gossip {
@@ -104,21 +104,25 @@ impl Gossip {
     /// # Errors
     /// Fails if the encoded metadata exceeds the size limit.
     pub fn new(settings: Settings, now: Instant) -> Result<Self, MetadataTooLarge> {
-        let (mut parts, metadata) = settings.assemble(now);
-        parts.write_metadata(metadata)?;
-        parts.pump(now);
-        parts.settle(now);
-        parts.begin(now);
-        Ok(Self { parts })
+        let (mut components, metadata) = settings.assemble(now);
+        components.write_metadata(metadata)?;
+        components.dispatch(now);
+        components.finish_input(now);
+        components.start_timers(now);
+        Ok(Self { parts: components })
     }
 
     /// Replaces the seed addresses from the discovery providers. If this node is alone, a new seed triggers a join
     /// attempt at once.
     pub fn set_seeds(&mut self, seeds: impl IntoIterator<Item = SocketAddr>, now: Instant) {
-        if self.parts.joining.set_seeds(seeds) && self.parts.engine.is_alone() {
+        if self.parts.joining.set_seeds(seeds) && self.parts.swim.is_alone() {
             let mut out = Vec::new();
-            self.parts.joining.begin_round(&facts!(self.parts, now), self.parts.clock.rng(), &mut out);
-            self.carry_out(out, now);
+            self.parts.joining.begin_round(
+                &gossip_context!(self.parts, now),
+                self.parts.timers.rng(),
+                &mut out,
+            );
+            self.run_actions(out, now);
         }
     }
 
@@ -127,7 +131,7 @@ impl Gossip {
     pub fn join(&mut self, addrs: impl IntoIterator<Item = SocketAddr>, now: Instant) -> JoinId {
         let mut out = Vec::new();
         let id = self.parts.joining.join(addrs, now, &mut out);
-        self.carry_out(out, now);
+        self.run_actions(out, now);
         id
     }
 
@@ -137,40 +141,43 @@ impl Gossip {
     /// Fails if the encoded metadata exceeds the size limit. The old metadata then stays in effect.
     pub fn set_metadata(&mut self, metadata: Metadata, now: Instant) -> Result<(), MetadataTooLarge> {
         self.parts.write_metadata(metadata)?;
-        self.parts.pump(now);
-        self.parts.settle(now);
+        self.parts.dispatch(now);
+        self.parts.finish_input(now);
         Ok(())
     }
 
     /// Signs a bootstrap message and sends it to another member. Does nothing if that member is unknown, has failed or
     /// has left.
     pub fn send_founding(&mut self, to: NodeId, message: Vec<u8>, now: Instant) {
-        let is_there = |peer: &Peer| peer.id != self.me().id && self.parts.roster.state(peer).is_active();
-        let Some(peer) = self.parts.roster.peer(&to).filter(is_there) else { return };
-        let seal = self.parts.own.seal_message(to, &message);
-        let question = Question::Ready(Request::Founding(seal, message.into()));
-        self.carry_out([Action::Ask { to: peer.addr(), question, purpose: Purpose::Founding }], now);
+        let is_there = |peer: &Peer| peer.id != self.me().id && self.parts.members.liveness(peer).is_active();
+        let Some(peer) = self.parts.members.peer(&to).filter(is_there) else { return };
+        let seal = self.parts.local_key.sign_message(to, &message);
+        let request = OutboundRequest::Ready(Request::Bootstrap(seal, message.into()));
+        self.run_actions(
+            [Action::Dial { to: peer.addr(), question: request, purpose: DialPurpose::Bootstrap }],
+            now,
+        );
     }
 
     /// Removes this generation of a node, and all earlier ones, from the membership. A process that still uses one of
     /// them is notified and rejoins in a new generation.
     pub fn forget(&mut self, life: Peer, now: Instant) {
-        self.carry_out([Action::Forget(life)], now);
+        self.run_actions([Action::Forget(life)], now);
     }
 
     /// Returns a member's identity in its latest known generation, or `None` if the node is unknown.
     pub fn peer(&self, id: NodeId) -> Option<Peer> {
-        self.parts.roster.peer(&id)
+        self.parts.members.peer(&id)
     }
 
     /// Executes `actions` and all follow-up actions.
-    fn carry_out(
+    fn run_actions(
         &mut self,
         actions: impl IntoIterator<Item = Action, IntoIter: DoubleEndedIterator>,
         now: Instant,
     ) {
-        self.parts.agenda.put_first(actions);
-        self.parts.pump(now);
+        self.parts.actions.push_front(actions);
+        self.parts.dispatch(now);
     }
 
     /// Sets the voters of the bootstrapped cluster and the number that a quorum requires. `voters` is empty unless this
@@ -182,12 +189,12 @@ impl Gossip {
     /// Replaces the gossip encryption keys. Has no effect if this node was started without encryption.
     pub fn set_keyring(&mut self, keyring: Keyring) {
         self.parts.link.set_keyring(keyring);
-        self.parts.keyrings.clear_trouble();
+        self.parts.keyring_rpc.clear_error();
     }
 
     /// Records why the keyring could not be updated. The error is reported to every member that queries the keyring.
-    pub fn set_key_trouble(&mut self, trouble: String) {
-        self.parts.keyrings.set_trouble(trouble);
+    pub fn set_key_trouble(&mut self, problem: String) {
+        self.parts.keyring_rpc.set_error(problem);
     }
 
     /// Queries every member's keyring and, if `change` is given, asks all members, including this node, to apply it.
@@ -195,8 +202,8 @@ impl Gossip {
     pub fn ask_keys(&mut self, change: Option<KeyChange>, now: Instant) -> Option<KeysId> {
         let mut out = Vec::new();
         let own = self.parts.link.keyring()?;
-        let id = self.parts.keyrings.ask(change, own, &facts!(self.parts, now), &mut out);
-        self.carry_out(out, now);
+        let id = self.parts.keyring_rpc.request_all(change, own, &gossip_context!(self.parts, now), &mut out);
+        self.run_actions(out, now);
         Some(id)
     }
 
@@ -212,12 +219,12 @@ impl Gossip {
 
     /// Returns the installed key ids and the last keyring error, or `None` if encryption is off.
     pub fn key_state(&self) -> Option<KeyState> {
-        Some(self.parts.keyrings.state(self.keyring()?))
+        Some(self.parts.keyring_rpc.state(self.keyring()?))
     }
 
     /// Returns the most recent sender that shares no encryption key with this node.
-    pub fn stranger(&self) -> Option<&Stranger> {
-        self.parts.link.stranger()
+    pub fn stranger(&self) -> Option<&ForeignSender> {
+        self.parts.link.foreign_sender()
     }
 
     /// Returns the next datagram to send.
@@ -237,12 +244,12 @@ impl Gossip {
 
     /// Returns the time at which `handle_timeout` should next be called.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.parts.clock.next()
+        self.parts.timers.next()
     }
 
     /// Returns the next member whose entry was changed, added or removed since this method last returned `None`.
     pub fn poll_change(&mut self) -> Option<NodeId> {
-        self.parts.roster.poll_change()
+        self.parts.members.poll_change()
     }
 
     /// Returns this node's metadata.
@@ -252,7 +259,7 @@ impl Gossip {
 
     /// Returns this node's identity in its current generation.
     pub fn me(&self) -> &Peer {
-        self.parts.engine.identity()
+        self.parts.swim.identity()
     }
 
     /// Returns the protocol's intervals and timeouts.
@@ -262,14 +269,14 @@ impl Gossip {
 
     /// Returns the time of the last direct contact with a node.
     pub fn last_heard(&self, id: NodeId) -> Option<Instant> {
-        self.parts.roster.heard(&id).map(|heard| heard.at)
+        self.parts.members.heard(&id).map(|heard| heard.at)
     }
 
     /// Returns true if the last direct contact with a node is more recent than the timeout after which this node
     /// considers itself isolated.
     pub fn hears(&self, id: NodeId, now: Instant) -> bool {
-        let bound = self.parts.timing.deaf_after();
-        self.last_heard(id).is_some_and(|at| now.saturating_duration_since(at) <= bound)
+        let timeout = self.parts.timing.isolation_timeout();
+        self.last_heard(id).is_some_and(|at| now.saturating_duration_since(at) <= timeout)
     }
 
     /// Returns true if an agent is known to have responded at `addr`.
@@ -278,16 +285,20 @@ impl Gossip {
     }
 
     /// Dials the seeds in `due` that have not been dialled since the given time, and returns the results so far.
-    pub(crate) fn check_protocols(&mut self, due: &[(SocketAddr, Instant)], now: Instant) -> Protocols {
+    pub(crate) fn check_protocols(
+        &mut self,
+        due: &[(SocketAddr, Instant)],
+        now: Instant,
+    ) -> ProtocolCheckResults {
         let mut out = Vec::new();
-        let protocols = self.parts.joining.check_protocols(due, self.parts.engine.is_alone(), &mut out);
-        self.carry_out(out, now);
+        let protocols = self.parts.joining.check_protocols(due, self.parts.swim.is_alone(), &mut out);
+        self.run_actions(out, now);
         protocols
     }
 
     /// True if the results of [`Self::check_protocols`] have changed since this was last called.
     pub(crate) fn take_protocol_news(&mut self) -> bool {
-        self.parts.joining.take_protocol_news()
+        self.parts.joining.take_protocols_changed()
     }
 
     /// Returns true if `addr` is known to be one of this node's own addresses.
@@ -298,81 +309,81 @@ impl Gossip {
     /// Returns true if this node's view of the cluster may be out of date: the process was recently paused, or it has
     /// members but has not heard from any of them for some time.
     pub fn is_stale(&self, now: Instant) -> bool {
-        let bound = self.parts.timing.deaf_after();
-        let is_deaf = self.parts.roster.silence(now).is_none_or(|silence| silence > bound);
-        (!self.parts.engine.is_alone() && is_deaf)
-            || self.parts.clock.has_stalled(self.parts.timing.stall() * 2, now)
+        let timeout = self.parts.timing.isolation_timeout();
+        let is_deaf = self.parts.members.silence(now).is_none_or(|silence| silence > timeout);
+        (!self.parts.swim.is_alone() && is_deaf)
+            || self.parts.timers.has_stalled(self.parts.timing.stall() * 2, now)
     }
 
     /// Returns true if this node has ever heard from another node.
     pub fn joined(&self) -> bool {
-        self.parts.roster.last_contact().is_some()
+        self.parts.members.last_contact().is_some()
     }
 
     /// Returns true if this node has stopped gossiping because an older process uses the same node id.
     pub fn is_duplicate(&self) -> bool {
-        self.parts.phase == Phase::Duplicate
+        self.parts.phase == GossipPhase::Duplicate
     }
 
     /// Returns the number of rumours queued for dissemination.
     pub fn backlog(&self) -> Backlog {
-        self.parts.engine.backlog()
+        self.parts.swim.backlog()
     }
 
     /// Returns the gossip counters, accumulated since startup.
     pub fn counters(&self) -> Counters {
         let counters = self.parts.link.counters();
         Counters {
-            refused: counters.refused + self.parts.engine.refused(),
+            refused: counters.refused + self.parts.swim.refused(),
             renewals: self.parts.partition.renewals(),
-            stalls: self.parts.clock.stalls(),
+            stalls: self.parts.timers.stalls(),
             suspicions: self.parts.detector.suspicions(),
-            overlooked: self.parts.roster.overlooked(),
+            overlooked: self.parts.members.stale_entries(),
             withheld: self.parts.link.withheld(),
             ..counters
         }
     }
 
     /// Returns the numbers of outbound connections that are in flight, queued, or were dropped since startup.
-    pub fn dial_use(&self) -> DialUse {
-        self.parts.link.dial_use()
+    pub fn dial_use(&self) -> DialStats {
+        self.parts.link.dial_stats()
     }
 
     /// Returns the version of the member table, which increases whenever an entry changes.
     pub fn index(&self) -> u64 {
-        self.parts.roster.index()
+        self.parts.members.index()
     }
 
     /// Returns a member's status, or `None` if the node is unknown.
     pub fn status(&self, id: NodeId) -> Option<MemberStatus> {
-        self.parts.roster.status(&id)
+        self.parts.members.status(&id)
     }
 
     /// Returns the status of every member, including this node, ordered by node id.
     pub fn statuses(&self) -> impl Iterator<Item = MemberStatus> {
-        self.parts.roster.statuses().map(|(_, status)| status)
+        self.parts.members.statuses().map(|(_, status)| status)
     }
 
     /// Returns a node's metadata, if it has been received.
     pub fn metadata(&self, id: NodeId) -> Option<&Arc<Metadata>> {
-        self.parts.roster.record(&id).map(|record| record.metadata())
+        self.parts.members.record(&id).map(|record| record.metadata())
     }
 
     /// The version of a node's agent; `None` if it reports none, as 0.1.0 does.
     pub fn agent_version(&self, id: NodeId) -> Option<&Arc<str>> {
-        self.parts.roster.record(&id)?.agent_version()
+        self.parts.members.record(&id)?.agent_version()
     }
 
     /// Returns a member's entry, or `None` if the node is unknown.
     pub fn member(&self, id: NodeId) -> Option<Member> {
-        let mut member = self.parts.roster.describe(&id)?;
+        let mut member = self.parts.members.describe(&id)?;
         self.refresh_contact(&mut member);
         Some(member)
     }
 
     /// Returns a snapshot of all members.
     pub fn membership(&self) -> Membership {
-        let ids = self.parts.roster.statuses().map(|(id, _)| id);
+        let ids = self.parts.members.statuses().map(|(id, _)| id);
         let members = ids.filter_map(|id| Some((id, self.member(id)?)));
         Membership { index: self.index(), members: members.collect() }
     }
@@ -380,7 +391,7 @@ impl Gossip {
     /// Updates the last contact time, round-trip time, reachability and network coordinate of `member`, leaving its
     /// other fields unchanged.
     pub fn refresh_contact(&self, member: &mut Member) {
-        let (way, coordinates) = (self.parts.detector.way(&member.id), &self.parts.coordinates);
+        let (way, coordinates) = (self.parts.detector.path_stats(&member.id), &self.parts.coordinates);
         let is_me = member.id == self.me().id;
         member.last_heard = self.last_heard(member.id);
         (member.rtt, member.reach) = (way.rtt, way.reach);
@@ -395,11 +406,11 @@ mod tests {
     use zeroize::Zeroizing;
 
     use super::{
-        action::Draft,
+        action::SwimMessage,
         challenge::Challenge,
         fixture::cluster,
-        horizon::Horizon,
-        own::Own,
+        horizon::EpochLimit,
+        own::LocalKey,
         rumours::{Accusation, Evidence, Rumour},
         state::{MAX_MEMBERS, MAX_VERIFIED, Reply, SharedState},
         swim::{
@@ -410,7 +421,7 @@ mod tests {
         *,
     };
     use crate::{
-        membership::FoundingNews,
+        membership::BootstrapSummary,
         node::{Epoch, Role},
         signing::{KEY_LEN, NodeKey, fixture::key},
         wire::{self, Kind},
@@ -428,15 +439,15 @@ mod tests {
             expect: None,
             endpoints: BTreeMap::new(),
             tags: BTreeMap::new(),
-            founding: FoundingNews::default(),
+            founding: BootstrapSummary::default(),
         }
     }
 
     /// Creates a made-up node with a new key, and its signed metadata record for the address `at`.
-    fn invented(number: usize, at: SocketAddr) -> (Own, Arc<Record>) {
+    fn fake_node(number: usize, at: SocketAddr) -> (LocalKey, Arc<Record>) {
         let mut secret = Zeroizing::new([0xEE; KEY_LEN]);
         secret[..8].copy_from_slice(&number.to_be_bytes());
-        let own = Own::new(NodeKey::new(&secret), cluster(), 0, None);
+        let own = LocalKey::new(NodeKey::new(&secret), cluster(), 0, None);
         let record = own.record(at, Stamp { epoch: Epoch(1), version: 1 }, metadata("invented")).unwrap();
         (own, record)
     }
@@ -460,20 +471,20 @@ mod tests {
     }
 
     /// Delivers messages between two nodes until neither has anything left to send.
-    pub(super) fn talk(a: &mut Gossip, b: &mut Gossip, now: Instant) {
+    pub(super) fn exchange_all(a: &mut Gossip, b: &mut Gossip, now: Instant) {
         // `|` does not short-circuit: both directions must run, because each delivery may produce new output.
-        while hand_over(a, b, now) | hand_over(b, a, now) {}
+        while deliver_pending(a, b, now) | deliver_pending(b, a, now) {}
     }
 
     /// Returns two nodes that have joined each other.
-    pub(super) fn acquainted(now: Instant) -> (Gossip, Gossip) {
+    pub(super) fn joined_pair(now: Instant) -> (Gossip, Gossip) {
         let (mut a, mut b) = (machine(1, now), machine(2, now));
         a.set_seeds([b.me().addr()], now);
-        talk(&mut a, &mut b, now);
+        exchange_all(&mut a, &mut b, now);
         (a, b)
     }
 
-    fn hand_over(from: &mut Gossip, to: &mut Gossip, now: Instant) -> bool {
+    fn deliver_pending(from: &mut Gossip, to: &mut Gossip, now: Instant) -> bool {
         let mut any = false;
         while let Some(Transmit { payload, .. }) = from.poll_transmit() {
             to.handle_datagram(from.me().addr(), &payload, now);
@@ -481,7 +492,7 @@ mod tests {
         }
         while let Some(Dial { exchange, frame, .. }) = from.poll_dial() {
             let answer = to.handle_request(from.me().addr(), &mut frame.to_vec(), now);
-            let mut answer = answer.map(Vec::from).ok_or(NoAnswer::Failed("none".to_owned()));
+            let mut answer = answer.map(Vec::from).ok_or(DialError::Failed("none".to_owned()));
             from.handle_reply(exchange, answer.as_deref_mut().map_err(|error| error.clone()), now);
             any = true;
         }
@@ -496,21 +507,21 @@ mod tests {
 
     /// Encodes a gossip message from `from` to `to` in the SWIM engine's format.
     fn message(from: &Gossip, to: &Gossip, updates: Vec<MemberState>, items: Vec<Vec<u8>>) -> Vec<u8> {
-        from.parts.engine.write(to.me(), &Draft { message: MessageType::Gossip, updates, items })
+        from.parts.swim.encode(to.me(), &SwimMessage { message: MessageType::Gossip, updates, items })
     }
 
     #[test]
-    fn a_joiner_keeps_the_metadata_of_all_it_is_told_of() {
+    fn joining_node_keeps_metadata_of_all_members() {
         let now = start();
         let mut hub = machine(1, now);
         for number in 2..=120 {
             let mut node = machine(number, now);
             node.set_seeds([hub.me().addr()], now);
-            talk(&mut node, &mut hub, now);
+            exchange_all(&mut node, &mut hub, now);
         }
         let mut joiner = machine(200, now);
         joiner.set_seeds([hub.me().addr()], now);
-        talk(&mut joiner, &mut hub, now);
+        exchange_all(&mut joiner, &mut hub, now);
         let nameless = (1..=120).filter(|number| joiner.metadata(key(*number).id()).is_none());
         assert_eq!(nameless.collect::<Vec<_>>(), [0_u8; 0]);
     }
@@ -518,9 +529,9 @@ mod tests {
     /// The SWIM engine normally rejoins when it hears that it was declared failed. That must not happen after a
     /// graceful leave.
     #[test]
-    fn a_node_that_has_left_does_not_come_back_when_told_that_it_is_dead() {
+    fn left_node_does_not_rejoin_when_declared_failed() {
         let now = start();
-        let (mut a, b) = acquainted(now);
+        let (mut a, b) = joined_pair(now);
         assert_eq!((a.membership().members.len(), b.membership().members.len()), (2, 2));
         a.leave(now);
         while a.poll_transmit().is_some() {}
@@ -538,28 +549,28 @@ mod tests {
     /// An attacker with a stolen key can tell a node that it has failed, which makes it start a new generation. Peers
     /// that miss this must not declare the old generation failed.
     #[test]
-    fn a_node_that_has_renewed_itself_says_so_to_those_that_probe_its_former_life() {
+    fn ping_for_old_generation_is_answered_with_new_generation() {
         let now = start();
-        let (mut a, mut b) = acquainted(now);
+        let (mut a, mut b) = joined_pair(now);
         let dead = message(&b, &a, vec![MemberState::down(*a.me())], vec![]);
         send(&mut a, &dead, b.me().addr(), now);
         assert_eq!(a.me().bump(), 1);
         // Drop the messages in which the node announces its new generation.
         while a.poll_transmit().is_some() || a.poll_dial().is_some() {}
-        let ping = Draft { message: MessageType::Ping(3), updates: vec![], items: vec![] };
-        let ping = b.parts.engine.write(&a.me().reborn(Epoch(1), 0), &ping);
+        let ping = SwimMessage { message: MessageType::Ping(3), updates: vec![], items: vec![] };
+        let ping = b.parts.swim.encode(&a.me().with_generation(Epoch(1), 0), &ping);
         send(&mut a, &ping, b.me().addr(), now);
         let Some(Transmit { payload, .. }) = a.poll_transmit() else { panic!("it says nothing") };
         b.handle_datagram(a.me().addr(), &payload, now);
-        assert_eq!(b.parts.roster.peer(&a.me().id), Some(*a.me()));
+        assert_eq!(b.parts.members.peer(&a.me().id), Some(*a.me()));
     }
 
     /// An unknown or corrupt piggybacked item, such as one from a later version, must not invalidate the ack that
     /// carries it.
     #[test]
-    fn an_item_that_nobody_knows_does_not_undo_the_message_before_it() {
+    fn unknown_piggybacked_item_does_not_invalidate_ack() {
         let mut now = start();
-        let (mut a, b) = acquainted(now);
+        let (mut a, b) = joined_pair(now);
         let bad = [&[8][..], &[0x7f; 12]].concat();
         for item in [vec![200, 1, 2, 3], bad, vec![8, 0]] {
             let ping = loop {
@@ -578,8 +589,8 @@ mod tests {
                     break number;
                 }
             };
-            let draft = Draft { message: MessageType::Ack(ping), updates: vec![], items: vec![item] };
-            let answer = b.parts.engine.write(a.me(), &draft);
+            let draft = SwimMessage { message: MessageType::Ack(ping), updates: vec![], items: vec![item] };
+            let answer = b.parts.swim.encode(a.me(), &draft);
             let before = a.counters().refused;
             now += Duration::from_millis(1);
             send(&mut a, &answer, b.me().addr(), now);
@@ -592,15 +603,15 @@ mod tests {
     /// The accusers were partitioned from the member, could not notify it, and have since rejoined. The member must
     /// still refute, or their stale accusations could confirm another node's suspicion much later.
     #[test]
-    fn a_member_refutes_what_it_hears_of_itself_through_others() {
+    fn member_refutes_second_hand_accusations() {
         let now = start();
-        let (mut a, mut b) = acquainted(now);
+        let (mut a, mut b) = joined_pair(now);
         for from in 5..8 {
             let (from, accused) = (key(from).id(), *b.me());
             let said = Accusation { from, accused, incarnation: 0, evidence: Evidence::Silent };
-            a.parts.take_rumour(Rumour::Accused(said), now);
+            a.parts.handle_rumour(Rumour::Accused(said), now);
         }
-        assert!(a.parts.detector.has_enough(&Accusation {
+        assert!(a.parts.detector.is_redundant(&Accusation {
             from: a.me().id,
             accused: *b.me(),
             incarnation: 0,
@@ -610,24 +621,24 @@ mod tests {
             let now = now + Duration::from_millis(100) * tenth;
             a.handle_timeout(now);
             b.handle_timeout(now);
-            talk(&mut a, &mut b, now);
+            exchange_all(&mut a, &mut b, now);
         }
-        let incarnation = a.parts.roster.member_state(&b.me().id).unwrap().incarnation;
+        let incarnation = a.parts.members.member_state(&b.me().id).unwrap().incarnation;
         assert!(incarnation > 0, "it has refuted");
     }
 
     /// The node's reply to itself was in flight when it started a new generation. That must not be mistaken for a
     /// duplicate node id.
     #[test]
-    fn a_node_that_renews_itself_while_it_dials_itself_is_no_duplicate() {
+    fn renewal_during_self_dial_is_not_a_duplicate_id() {
         let now = start();
         let mut a = machine(1, now);
         a.join([a.me().addr()], now);
         let Dial { exchange, frame, .. } = a.poll_dial().unwrap();
         let answer = a.handle_request(a.me().addr(), &mut frame.to_vec(), now).unwrap();
-        let renewed = a.me().reborn(a.me().epoch(), 1);
-        a.parts.engine.change_identity(renewed);
-        a.parts.pump(now);
+        let renewed = a.me().with_generation(a.me().epoch(), 1);
+        a.parts.swim.change_identity(renewed);
+        a.parts.dispatch(now);
         a.handle_reply(exchange, Ok(&mut answer.to_vec()), now);
         let events = events(&mut a);
         assert!(matches!(events[..], [Event::JoinEnded(..)]), "{events:?}");
@@ -637,11 +648,11 @@ mod tests {
     /// Any peer can claim that this node has a later generation. The claim counts only if it is signed with this node's
     /// key.
     #[test]
-    fn a_later_life_of_this_node_counts_only_if_it_is_signed_with_its_key() {
+    fn later_own_generation_requires_own_signature() {
         let now = start();
         let (mut a, b) = (machine(1, now), machine(2, now));
-        let later = a.me().reborn(Epoch(5), 0);
-        let claim = |a: &mut Gossip, own: Option<Own>| {
+        let later = a.me().with_generation(Epoch(5), 0);
+        let claim = |a: &mut Gossip, own: Option<LocalKey>| {
             let mut state = b.parts.shared_state();
             state.members = vec![MemberState::alive(later)];
             let stamp = Stamp { epoch: later.epoch(), version: 1 };
@@ -655,7 +666,7 @@ mod tests {
         let update = message(&b, &a, vec![MemberState::alive(later)], vec![]);
         send(&mut a, &update, b.me().addr(), now);
         assert_eq!(a.me().epoch(), Epoch(1));
-        let copy = Own::new(key(1), cluster(), 99, None);
+        let copy = LocalKey::new(key(1), cluster(), 99, None);
         assert_eq!(claim(&mut a, Some(copy)), Epoch(6), "a copy, or this node before its record went back");
     }
 
@@ -667,9 +678,9 @@ mod tests {
     /// Any host that can reach an agent can send a state with a forged sender. Only a process that holds the node's key
     /// can prove that it is a duplicate.
     #[test]
-    fn nobody_stops_an_agent_by_saying_that_its_id_lives_elsewhere() {
+    fn unproven_duplicate_id_claim_does_not_stop_agent() {
         let now = start();
-        let (mut a, b) = acquainted(now);
+        let (mut a, b) = joined_pair(now);
         events(&mut a);
         let at = SocketAddr::from(([127, 0, 0, 9], 7946));
         let (claimed, older) = (Peer::new(a.me().id, at, Epoch(9), 0), Peer::new(a.me().id, at, Epoch(0), 0));
@@ -687,7 +698,7 @@ mod tests {
         };
         let by = |number| {
             move |challenge: &Challenge| {
-                let own = Own::new(key(number), cluster(), 5, None);
+                let own = LocalKey::new(key(number), cluster(), 5, None);
                 Reply::Proof(own.prove(challenge, older, false))
             }
         };
@@ -700,17 +711,17 @@ mod tests {
     /// An epoch is persisted before it is announced, so an unknown signed epoch means that the state directory was
     /// copied or rolled back.
     #[test]
-    fn a_life_that_the_record_does_not_know_is_told_once_and_a_former_one_is_none() {
+    fn unknown_own_epoch_is_reported_once_and_previous_epoch_is_not() {
         let now = start();
         let mut a = machine(1, now);
-        a.parts.own = Own::new(key(1), cluster(), 1, Some(Epoch(4)));
-        a.parts.outlive(Epoch(9));
+        a.parts.local_key = LocalKey::new(key(1), cluster(), 1, Some(Epoch(4)));
+        a.parts.advance_epoch_past(Epoch(9));
         events(&mut a);
         let mut sees = |epoch| {
-            let other = Own::new(key(1), cluster(), 7, None);
+            let other = LocalKey::new(key(1), cluster(), 7, None);
             let stamp = Stamp { epoch: Epoch(epoch), version: 1 };
             let record = other.record(a.me().addr(), stamp, metadata("n1")).unwrap();
-            a.carry_out([Action::NoteOther(*record.life())], now);
+            a.run_actions([Action::HandleForeignGeneration(*record.life())], now);
             (events(&mut a), a.me().epoch())
         };
         assert_eq!(sees(4), (vec![], Epoch(10)), "its start before this one");
@@ -728,14 +739,14 @@ mod tests {
     /// An epoch beyond the maximum would wrap to zero on the wire, and peers would consider this node failed
     /// permanently.
     #[test]
-    fn a_claim_that_this_node_lives_in_the_year_10889_makes_no_epoch_that_does_not_travel() {
+    fn claim_of_maximum_epoch_does_not_overflow_own_epoch() {
         let now = start();
         let (mut a, b) = (machine(1, now), machine(2, now));
         for epoch in [Epoch(Epoch::LAST.0 - 1), Epoch::LAST] {
-            let claim = a.me().reborn(epoch, u16::MAX);
+            let claim = a.me().with_generation(epoch, u16::MAX);
             let mut state = b.parts.shared_state();
             state.members = vec![MemberState::alive(claim)];
-            let (copy, stamp) = (Own::new(key(1), cluster(), 99, None), Stamp { epoch, version: 1 });
+            let (copy, stamp) = (LocalKey::new(key(1), cluster(), 99, None), Stamp { epoch, version: 1 });
             state.records.push(copy.record(claim.addr(), stamp, metadata("n1")).unwrap());
             let request = frame::write(&Request::Exchange(state.encode()));
             let request = wire::seal(b.parts.link.wire().cluster(), Kind::Request, &request);
@@ -746,10 +757,10 @@ mod tests {
 
     /// The member limit applies to state exchanges, to SWIM updates and to piggybacked rumours.
     #[test]
-    fn a_hostile_member_cannot_make_a_node_hold_ever_more_members() {
+    fn hostile_member_cannot_exceed_member_limit() {
         let now = start();
-        let (mut a, b) = acquainted(now);
-        let record = |number| invented(number, b.me().addr()).1;
+        let (mut a, b) = joined_pair(now);
+        let record = |number| fake_node(number, b.me().addr()).1;
         let alive = |record: &Arc<Record>| MemberState::alive(record.life().peer());
         let tell = |a: &mut Gossip, records: Vec<Arc<Record>>| {
             let members = records.iter().map(alive).collect();
@@ -769,8 +780,8 @@ mod tests {
             more.iter().map(|record| Rumour::Metadata(record.life().peer(), Arc::clone(record)).encode());
         let told = message(&b, &a, more.iter().map(alive).collect(), items.collect());
         send(&mut a, &told, b.me().addr(), now);
-        a.parts.agenda.put_first(a.parts.meet(&more[0].life().peer()));
-        a.parts.pump(now);
+        a.parts.actions.push_front(a.parts.add_if_new(&more[0].life().peer()));
+        a.parts.dispatch(now);
         assert_eq!(a.membership().members.len(), MAX_MEMBERS);
         // Updates about known members are still processed.
         let known = record(5).life().peer();
@@ -782,21 +793,21 @@ mod tests {
 
     /// Floods a node with leave messages, both gossiped and direct, and with accusations, all for made-up nodes.
     #[test]
-    fn a_hostile_member_cannot_make_a_node_hold_ever_more_rumours() {
+    fn hostile_member_cannot_grow_rumour_queue_without_limit() {
         let now = start();
-        let (mut a, b) = acquainted(now);
+        let (mut a, b) = joined_pair(now);
         for number in 0..6_000 {
-            let (own, record) = invented(number, b.me().addr());
+            let (own, record) = fake_node(number, b.me().addr());
             let life = record.life().peer();
             let evidence = Evidence::Silent;
             let said = Accusation { from: life.id, accused: life, incarnation: 0, evidence };
-            let goodbye = own.goodbye(life.reborn(life.epoch(), 1));
+            let leave = own.sign_leave(life.with_generation(life.epoch(), 1));
             let items =
-                [Rumour::Left(own.goodbye(life).into()), Rumour::Accused(said)].map(|item| item.encode());
+                [Rumour::Left(own.sign_leave(life).into()), Rumour::Accused(said)].map(|item| item.encode());
             let told = message(&b, &a, vec![], items.into());
             send(&mut a, &told, b.me().addr(), now);
-            let goodbye = wire::seal(&cluster(), Kind::Goodbye, &leaving::payload(&goodbye));
-            a.handle_datagram(b.me().addr(), &goodbye, now);
+            let leave = wire::seal(&cluster(), Kind::Goodbye, &leaving::payload(&leave));
+            a.handle_datagram(b.me().addr(), &leave, now);
         }
         let Backlog { updates, items } = a.backlog();
         assert!(updates <= 1 && items <= MAX_MEMBERS, "{updates} and {items} rumours wait");
@@ -804,19 +815,19 @@ mod tests {
 
     /// The metadata is too large for a rumour, and every TCP connection between the two nodes fails.
     #[test]
-    fn metadata_that_never_comes_is_asked_for_ever_less_often() {
+    fn requests_for_missing_metadata_back_off() {
         let begin = start();
         let (mut a, mut b) = (machine(1, begin), machine(2, begin));
         let mut metadata = b.own_metadata().clone();
         metadata.tags.insert("long".parse().unwrap(), "v".repeat(5_000));
         b.set_metadata(metadata, begin).unwrap();
         let me = *a.me();
-        let proof = *b.parts.roster.record(&b.me().id).unwrap().life();
-        a.parts.take_rumour(Rumour::Announced(proof.peer(), proof.into()), begin);
-        a.parts.pump(begin);
-        let record = Arc::clone(a.parts.roster.record(&me.id).unwrap());
-        b.parts.take_rumour(Rumour::Metadata(me, record), begin);
-        b.parts.pump(begin);
+        let proof = *b.parts.members.record(&b.me().id).unwrap().life();
+        a.parts.handle_rumour(Rumour::Announced(proof.peer(), proof.into()), begin);
+        a.parts.dispatch(begin);
+        let record = Arc::clone(a.parts.members.record(&me.id).unwrap());
+        b.parts.handle_rumour(Rumour::Metadata(me, record), begin);
+        b.parts.dispatch(begin);
         let (mut asked, mut now) = (0, begin);
         while now < begin + Duration::from_secs(60) {
             for _ in 0..2 {
@@ -827,7 +838,7 @@ mod tests {
                 }
                 while let Some(Dial { exchange, .. }) = from.poll_dial() {
                     asked += 1;
-                    from.handle_reply(exchange, Err(NoAnswer::Failed("refused".to_owned())), now);
+                    from.handle_reply(exchange, Err(DialError::Failed("refused".to_owned())), now);
                 }
                 std::mem::swap(&mut a, &mut b);
             }
@@ -842,20 +853,20 @@ mod tests {
     /// One packet that claims a near-maximum epoch for a node could lock that node out permanently, because no later
     /// generation exists.
     #[test]
-    fn a_life_that_no_clock_has_reached_is_believed_of_nobody() {
+    fn rejects_far_future_epochs_for_any_node() {
         let now = start();
         let mut node = machine(1, now);
         let wall = Epoch(1_790_000_000_000);
-        node.parts.horizon = Horizon::new(wall, now);
+        node.parts.epoch_limit = EpochLimit::new(wall, now);
         let (me, far) = (*node.me(), Epoch(Epoch::LAST.0 - 1));
-        let claim = MemberState::new(me.reborn(far, 0), 0, SwimStatus::Alive);
-        node.carry_out([Action::AnswerClaim(claim)], now);
+        let claim = MemberState::new(me.with_generation(far, 0), 0, SwimStatus::Alive);
+        node.run_actions([Action::HandleOwnEntry(claim)], now);
         assert_eq!(node.me().epoch(), me.epoch());
         let other = Peer::new(machine(2, now).me().id, "10.0.0.2:7946".parse().unwrap(), far, 0);
-        let goodbye = Own::new(key(2), cluster(), 0, None).goodbye(other);
-        node.parts.take_rumour(Rumour::Left(goodbye.into()), now);
+        let leave = LocalKey::new(key(2), cluster(), 0, None).sign_leave(other);
+        node.parts.handle_rumour(Rumour::Left(leave.into()), now);
         assert!(
-            !node.parts.roster.has_left(&other.reborn(wall, 0)),
+            !node.parts.members.has_left(&other.with_generation(wall, 0)),
             "its next life would be over before it begins"
         );
         assert!(std::iter::from_fn(|| node.poll_event()).next().is_none());
@@ -863,9 +874,9 @@ mod tests {
 
     /// Peers may keep gossiping about a removed node for a while, and its process may only have been unreachable.
     #[test]
-    fn a_node_that_is_forgotten_comes_back_in_a_later_life_alone() {
+    fn forgotten_node_rejoins_only_in_later_generation() {
         let now = start();
-        let (mut a, mut b) = acquainted(now);
+        let (mut a, mut b) = joined_pair(now);
         let life = *b.me();
         a.forget(life, now);
         assert_eq!((a.member(life.id), a.membership().members.len()), (None, 1));
@@ -876,26 +887,26 @@ mod tests {
             let request = wire::seal(a.parts.link.wire().cluster(), Kind::Request, &request);
             a.handle_request("10.0.0.3:7946".parse().unwrap(), &mut request.to_vec(), now).unwrap();
             let stamp = Stamp { epoch: life.epoch(), version: 9 };
-            let proof = *Own::new(key(2), cluster(), 0, None)
+            let proof = *LocalKey::new(key(2), cluster(), 0, None)
                 .record(life.addr(), stamp, metadata("n2"))
                 .unwrap()
                 .life();
-            a.parts.take_rumour(Rumour::Announced(life, proof.into()), now);
-            a.parts.pump(now);
+            a.parts.handle_rumour(Rumour::Announced(life, proof.into()), now);
+            a.parts.dispatch(now);
             assert_eq!(a.status(life.id), None, "{state:?}");
         }
         b.join([a.me().addr()], now);
-        talk(&mut a, &mut b, now);
+        exchange_all(&mut a, &mut b, now);
         assert!(b.me().bump() > life.bump(), "it has renewed itself");
         assert_eq!(a.status(life.id), Some(MemberStatus::Alive));
         assert_eq!(a.peer(life.id), Some(*b.me()));
     }
 
     #[test]
-    fn whoever_asks_an_agent_that_is_leaving_is_answered() {
+    fn join_on_stopped_agent_completes_with_error() {
         let now = start();
         let (mut a, b) = (machine(1, now), machine(2, now));
-        a.parts.phase = Phase::Duplicate;
+        a.parts.phase = GossipPhase::Duplicate;
         let join = a.join([b.me().addr()], now);
         let events: Vec<_> = std::iter::from_fn(|| a.poll_event()).collect();
         let ended = |event: &Event| {

@@ -27,23 +27,23 @@ pub use self::{
     sightings::{Seed, zone_of},
 };
 use self::{
-    review::{Look, Review},
-    saving::Start,
-    server::ServerBeside,
-    sightings::{Awaited, Lookout, Seeds},
+    review::{RefreshReason, RefreshTracker},
+    saving::EpochSaveState,
+    server::LocalServerTracker,
+    sightings::{PeerViewBuilder, SeedWaitPolicy, Seeds},
 };
 use crate::{
     bootstrap::{
-        self, Bootstrap, Certificate, Decision, Doubt, ForgetRefused, LastLife, NodeRecord, Outgoing, Reason,
-        Server, ServerId, ServerReport, Speaker, Status,
+        self, Author, Bootstrap, Certificate, Decision, ForgetRefused, LastNodeGeneration, NodeRecord,
+        Outgoing, Reason, Server, ServerId, ServerReport, Status, UntrustedRecord,
     },
-    council::{Council, Taken},
+    council::{MembershipRpc, RpcDispatch},
     counters::Counters,
-    gossip::{Dial, Event, ExchangeId, Gossip, JoinId, KeysId, NoAnswer, Peer, Transmit},
+    gossip::{Dial, DialError, Event, ExchangeId, Gossip, JoinId, KeysId, Peer, Transmit},
     membership::Membership,
     node::NodeId,
     quorum::Quorum,
-    wire::{KeyChange, KeyState, Keyring, Secrecy},
+    wire::{EncryptionStatus, KeyChange, KeyState, Keyring},
 };
 
 /// The agent's sans-IO state machine, which combines gossip and bootstrap.
@@ -59,25 +59,25 @@ use crate::{
 pub struct Machine {
     gossip: Gossip,
     bootstrap: Bootstrap,
-    start: Start,
-    server: ServerBeside,
+    epoch_state: EpochSaveState,
+    server: LocalServerTracker,
     seeds: Seeds,
-    awaited: Awaited,
+    seed_wait: SeedWaitPolicy,
     /// This node's id before it was migrated.
     former_id: Option<NodeId>,
     /// Address of another agent that is using this node's id, if one was detected.
     duplicate: Option<SocketAddr>,
     /// The value of `--bootstrap-expect`, used to compute the quorum status.
     expect: Option<NonZeroU16>,
-    review: Review,
+    refresh_tracker: RefreshTracker,
     /// The cached membership view. Together with the next two fields, it is what API readers see.
     membership: Membership,
     quorum: Quorum,
     founding: Status,
     /// Nodes that operators have removed with `forget` and that gossip has already been asked to drop.
-    forgotten: BTreeMap<NodeId, LastLife>,
+    forgotten: BTreeMap<NodeId, LastNodeGeneration>,
     /// State of the membership RPC, through which agents coordinate changes to the servers' cluster configuration.
-    council: Council,
+    council: MembershipRpc,
     /// Events waiting to be polled by the caller.
     events: VecDeque<Event>,
 }
@@ -91,12 +91,14 @@ impl Machine {
         mut rng: StdRng,
         now: Instant,
     ) -> Self {
-        let expect =
-            founding.terms.as_ref().and_then(|terms| NonZeroU16::new(u16::try_from(terms.expect()).ok()?));
-        let awaited = Awaited { patience: founding.timing.patience, ..Awaited::default() };
+        let expect = founding
+            .terms
+            .as_ref()
+            .and_then(|expectation| NonZeroU16::new(u16::try_from(expectation.expect()).ok()?));
+        let awaited = SeedWaitPolicy { seed_timeout: founding.timing.patience, ..SeedWaitPolicy::default() };
         let former_id = record.founding.former_id();
         let NodeRecord { epoch, founding: record } = record;
-        let council = Council::new(StdRng::from_rng(&mut rng));
+        let rpc = MembershipRpc::new(StdRng::from_rng(&mut rng));
         let bootstrap = Bootstrap::new(founding, record, now, rng);
         let membership = gossip.membership();
         let quorum = Quorum { index: 1, ..Quorum::forming(&membership, expect) };
@@ -105,19 +107,19 @@ impl Machine {
         let mut machine = Self {
             gossip,
             bootstrap,
-            start: Start::saved(epoch),
-            server: ServerBeside::default(),
+            epoch_state: EpochSaveState::saved(epoch),
+            server: LocalServerTracker::default(),
             seeds: Seeds::new(),
-            awaited,
+            seed_wait: awaited,
             former_id,
             duplicate: None,
             expect,
-            review: Review::new(now),
+            refresh_tracker: RefreshTracker::new(now),
             membership,
             quorum,
             founding,
             forgotten: BTreeMap::new(),
-            council,
+            council: rpc,
             events: VecDeque::new(),
         };
         machine.finish_input(now);
@@ -156,7 +158,7 @@ impl Machine {
     }
 
     /// Handles the outcome of an outgoing TCP request: the response, or the reason that none arrived.
-    pub fn handle_reply(&mut self, exchange: ExchangeId, reply: Result<&mut [u8], NoAnswer>, now: Instant) {
+    pub fn handle_reply(&mut self, exchange: ExchangeId, reply: Result<&mut [u8], DialError>, now: Instant) {
         self.gossip.handle_reply(exchange, reply, now);
     }
 
@@ -167,7 +169,7 @@ impl Machine {
         }
         if self.bootstrap.poll_timeout().is_some_and(|due| due <= now) {
             self.bootstrap.handle_timeout(now);
-            self.review.mark_outdated();
+            self.refresh_tracker.mark_outdated();
         }
         if self.council.poll_timeout().is_some_and(|due| due <= now) {
             self.council.handle_timeout(now);
@@ -176,22 +178,22 @@ impl Machine {
 
     /// Replaces the seed list with the addresses that the discovery providers currently return.
     pub fn set_seeds(&mut self, seeds: impl IntoIterator<Item = impl Into<Seed>>, now: Instant) {
-        self.seeds = sightings::list(&self.seeds, seeds.into_iter().map(Into::into), now);
+        self.seeds = sightings::build_seed_list(&self.seeds, seeds.into_iter().map(Into::into), now);
         self.gossip.set_seeds(self.seeds.keys().copied(), now);
-        self.review.look_again();
+        self.refresh_tracker.force_refresh();
     }
 
     /// Makes bootstrap wait for both IPv4 and IPv6 seeds. Used when the socket supports both, since
     /// `--seed-gate strict` requires a response from every reachable address.
     pub fn await_both_families(&mut self) {
-        self.awaited.both_families = true;
+        self.seed_wait.both_families = true;
     }
 
     /// Records whether any discovery provider has yet to return its first result.
     pub fn note_unheard_providers(&mut self, unheard: bool) {
-        if self.awaited.unheard_providers != unheard {
-            self.awaited.unheard_providers = unheard;
-            self.review.look_again();
+        if self.seed_wait.providers_pending != unheard {
+            self.seed_wait.providers_pending = unheard;
+            self.refresh_tracker.force_refresh();
         }
     }
 
@@ -208,18 +210,18 @@ impl Machine {
     /// Handles the local server's report of its own state. Repeated reports serve as its heartbeat. Reports from a
     /// different server id are ignored while the current local server is running.
     pub fn server_attests(&mut self, report: ServerReport, now: Instant) {
-        if self.is_another(&report.server_id, now) {
+        if self.is_other_server(&report.server_id, now) {
             return;
         }
-        self.review.mark_outdated();
-        let report = self.note_server(report, now);
-        self.bootstrap.server_reports(report, now);
+        self.refresh_tracker.mark_outdated();
+        let report = self.record_server_report(report, now);
+        self.bootstrap.handle_server_report(report, now);
     }
 
     /// Records a server report and returns it with its progress counter throttled. If the previous report had
     /// unrecorded progress that must not be lost, passes that to bootstrap first.
-    fn note_server(&mut self, report: ServerReport, now: Instant) -> ServerReport {
-        let (before, report) = self.server.note(report, now);
+    fn record_server_report(&mut self, report: ServerReport, now: Instant) -> ServerReport {
+        let (before, report) = self.server.record_report(report, now);
         if let Some(before) = before {
             self.bootstrap.server_attests(before, now);
         }
@@ -229,32 +231,32 @@ impl Machine {
     /// Marks the local server as down after several polls went unanswered. A later heartbeat clears this.
     pub fn server_is_silent(&mut self, now: Instant) {
         if self.server.is_up(now) != Some(false) {
-            self.review.mark_outdated();
+            self.refresh_tracker.mark_outdated();
         }
-        self.server.note_silence();
+        self.server.mark_unresponsive();
     }
 
-    fn is_another(&self, server_id: &ServerId, now: Instant) -> bool {
+    fn is_other_server(&self, server_id: &ServerId, now: Instant) -> bool {
         self.server.status(now).is_some_and(|running| running.excludes(server_id))
     }
 
     /// Handles the local server's request for a bootstrap decision, optionally under its server id. The caller must not
     /// deliver the returned decision until the state is on disk.
     pub fn server_asks(&mut self, server_id: Option<&ServerId>, now: Instant) -> Decision {
-        if server_id.is_some_and(|id| self.is_another(id, now)) {
+        if server_id.is_some_and(|id| self.is_other_server(id, now)) {
             return self.founding.decision_for(server_id);
         }
-        self.review.mark_outdated();
+        self.refresh_tracker.mark_outdated();
         self.bootstrap.server_asks(server_id, now)
     }
 
     /// Records that the local server is being started now, and returns the decision that it starts under.
     pub fn server_begins(&mut self, report: ServerReport, now: Instant) -> Decision {
-        if self.is_another(&report.server_id, now) {
+        if self.is_other_server(&report.server_id, now) {
             return self.founding.decision_for(Some(&report.server_id));
         }
-        self.review.mark_outdated();
-        let report = self.note_server(report, now);
+        self.refresh_tracker.mark_outdated();
+        let report = self.record_server_report(report, now);
         self.bootstrap.server_begins(report, now)
     }
 
@@ -263,15 +265,16 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if the member is alive or unknown.
-    pub fn forget(&mut self, id: NodeId, by: Speaker, now: Instant) -> Result<bool, ForgetRefused> {
+    pub fn forget(&mut self, id: NodeId, by: Author, now: Instant) -> Result<bool, ForgetRefused> {
         let last = self.gossip.peer(id);
-        let last = last.map(|peer| LastLife { epoch: peer.epoch(), bump: peer.bump(), addr: peer.addr() });
+        let last =
+            last.map(|peer| LastNodeGeneration { epoch: peer.epoch(), bump: peer.bump(), addr: peer.addr() });
         self.bootstrap().forget(id, last, by, now)
     }
 
     /// Returns the bootstrap state machine, so that the caller can pass it server reports and operator directives.
     pub fn bootstrap(&mut self) -> &mut Bootstrap {
-        self.review.mark_outdated();
+        self.refresh_tracker.mark_outdated();
         &mut self.bootstrap
     }
 
@@ -301,38 +304,40 @@ impl Machine {
     /// the cached views.
     pub fn finish_input(&mut self, now: Instant) {
         while let Some(event) = self.gossip.poll_event() {
-            self.take_event(event, now);
+            self.handle_gossip_event(event, now);
         }
-        self.follow_gossip();
+        self.sync_membership();
         while let Some((to, talk)) = self.council.poll_talk() {
             self.gossip.send_founding(to, talk, now);
         }
-        if self.gossip.take_protocol_news() || self.lookout().has_met(&self.bootstrap, now) {
-            self.review.look_again();
+        if self.gossip.take_protocol_news()
+            || self.peer_view_builder().has_new_direct_contact(&self.bootstrap, now)
+        {
+            self.refresh_tracker.force_refresh();
         }
-        let look = self.review.look(self.membership.index, now);
-        if look == Look::Changed || look == Look::Aged && self.has_aged(now) {
-            self.share_sightings(now);
+        let look = self.refresh_tracker.poll_refresh(self.membership.index, now);
+        if look == RefreshReason::Changed || look == RefreshReason::Aged && self.has_aged(now) {
+            self.update_peer_view(now);
         }
         // Only gossip detects that the process was paused.
         if self.gossip.is_stale(now) != self.quorum.stale {
-            self.review.mark_outdated();
+            self.refresh_tracker.mark_outdated();
         }
         // Most datagrams change nothing that the steps below depend on.
-        if !self.review.take_outdated() {
+        if !self.refresh_tracker.take_outdated() {
             return;
         }
         while let Some(Outgoing { to, message }) = self.bootstrap.poll_message() {
             let bytes = minicbor::to_vec(&message).expect("writing to a vector cannot fail");
             self.gossip.send_founding(to, bytes, now);
         }
-        self.follow_words(now);
-        self.tell_news(now);
+        self.apply_forget_directives(now);
+        self.publish_bootstrap_summary(now);
         self.refresh(now);
     }
 
     /// Makes gossip drop the nodes that operators have removed with `forget`, then updates the membership view.
-    fn follow_words(&mut self, now: Instant) {
+    fn apply_forget_directives(&mut self, now: Instant) {
         let forgotten = self.bootstrap.forgotten();
         if forgotten == self.forgotten {
             return;
@@ -341,14 +346,14 @@ impl Machine {
             self.gossip.forget(Peer::new(*id, last.addr, last.epoch, last.bump), now);
         }
         self.forgotten = forgotten;
-        self.follow_gossip();
-        self.share_sightings(now);
+        self.sync_membership();
+        self.update_peer_view(now);
     }
 
-    fn lookout(&self) -> Lookout<'_> {
-        let Self { gossip, membership, seeds, forgotten, awaited, duplicate, .. } = self;
+    fn peer_view_builder(&self) -> PeerViewBuilder<'_> {
+        let Self { gossip, membership, seeds, forgotten, seed_wait: awaited, duplicate, .. } = self;
         let (awaited, duplicate) = (*awaited, *duplicate);
-        Lookout { gossip, membership, seeds, forgotten, awaited, duplicate }
+        PeerViewBuilder { gossip, membership, seeds, forgotten, seed_wait: awaited, duplicate }
     }
 
     /// Returns true if the passage of time alone may have changed bootstrap's inputs. Always true until a cluster is
@@ -357,27 +362,27 @@ impl Machine {
         self.bootstrap.cluster().is_none()
             || self.quorum.stale
             || self.founding.server != self.server.status(now)
-            || self.lookout().has_aged(&self.bootstrap, now)
+            || self.peer_view_builder().has_aged(&self.bootstrap, now)
     }
 
-    fn take_event(&mut self, event: Event, now: Instant) {
+    fn handle_gossip_event(&mut self, event: Event, now: Instant) {
         match event {
-            Event::SaveEpoch(epoch) => self.start.begin(epoch),
-            Event::Founding(from, bytes) => self.take_message(from, &bytes, now),
+            Event::SaveEpoch(epoch) => self.epoch_state.begin(epoch),
+            Event::Founding(from, bytes) => self.handle_peer_message(from, &bytes, now),
             Event::ForeignLife(is_running) => {
-                let doubt = if is_running { Doubt::Copied } else { Doubt::RolledBack };
-                self.bootstrap().doubt(doubt, now);
+                let distrust = if is_running { UntrustedRecord::Copied } else { UntrustedRecord::RolledBack };
+                self.bootstrap().doubt(distrust, now);
                 self.events.push_back(event);
             }
             Event::DuplicateId { addr, .. } => {
                 self.duplicate = Some(addr);
-                self.bootstrap().doubt(Doubt::Copied, now);
-                self.review.look_again();
+                self.bootstrap().doubt(UntrustedRecord::Copied, now);
+                self.refresh_tracker.force_refresh();
                 self.events.push_back(event);
             }
             Event::DuplicateGone => {
                 self.duplicate = None;
-                self.review.look_again();
+                self.refresh_tracker.force_refresh();
                 self.events.push_back(event);
             }
             Event::JoinEnded(..) | Event::ChangeKeys(_) | Event::KeysAnswered(..) | Event::Left => {
@@ -386,12 +391,12 @@ impl Machine {
         }
     }
 
-    fn take_message(&mut self, from: NodeId, bytes: &[u8], now: Instant) {
+    fn handle_peer_message(&mut self, from: NodeId, bytes: &[u8], now: Instant) {
         let known = (&self.gossip, &self.membership, &self.bootstrap);
-        match councils::take(&mut self.council, known, (from, bytes), now) {
-            Taken::Here => {}
-            Taken::Word(word) => self.bootstrap().hear_admittance(from, *word, now),
-            Taken::Foreign => match self.bootstrap.open(from, bytes) {
+        match councils::handle_rpc_message(&mut self.council, known, (from, bytes), now) {
+            RpcDispatch::Here => {}
+            RpcDispatch::Word(word) => self.bootstrap().hear_admittance(from, *word, now),
+            RpcDispatch::Foreign => match self.bootstrap.open(from, bytes) {
                 Ok(message) => self.bootstrap().handle_message(from, &message, now),
                 Err(error) => tracing::debug!(%from, %error, "bootstrap message refused"),
             },
@@ -399,7 +404,7 @@ impl Machine {
     }
 
     /// Returns the membership RPC state, through which agents coordinate changes to the servers' cluster configuration.
-    pub fn council(&mut self) -> &mut Council {
+    pub fn council(&mut self) -> &mut MembershipRpc {
         &mut self.council
     }
 
@@ -436,7 +441,7 @@ impl Machine {
     /// Records why the persistent state is unusable. From then on, this node neither votes in bootstrap nor saves
     /// state.
     pub fn handle_fault(&mut self, fault: Reason, now: Instant) {
-        self.review.mark_outdated();
+        self.refresh_tracker.mark_outdated();
         self.bootstrap.handle_fault(fault, now);
         self.finish_input(now);
     }
@@ -444,14 +449,14 @@ impl Machine {
     /// Records that writing a [`Save`] failed. This node does not vote in bootstrap until the write succeeds. The
     /// caller must keep the value, retry, and eventually pass it to [`Self::saved`].
     pub fn save_failed(&mut self, why: String, now: Instant) {
-        self.review.mark_outdated();
+        self.refresh_tracker.mark_outdated();
         self.bootstrap.save_failed(why, now);
         self.finish_input(now);
     }
 
     /// Returns true if this node's new epoch must be written to disk before anything else is sent.
     pub fn awaits_save(&self) -> bool {
-        self.start.is_unsaved() && self.bootstrap.fault().is_none()
+        self.epoch_state.is_unsaved() && self.bootstrap.fault().is_none()
     }
 
     /// Returns the reason that the persistent state is unusable, if any.
@@ -469,13 +474,13 @@ impl Machine {
     pub fn poll_save(&mut self) -> Option<Save> {
         let changed = self.bootstrap.poll_save();
         let founding = changed.or_else(|| self.awaits_save().then(|| self.bootstrap.repeat_save()))?;
-        Some(self.start.save(founding))
+        Some(self.epoch_state.save(founding))
     }
 
     /// Records that a record has been written to disk, and releases the output that was waiting for it.
     pub fn saved(&mut self, save: Save, now: Instant) {
-        let founding = self.start.note_saved(save);
-        self.review.mark_outdated();
+        let founding = self.epoch_state.mark_saved(save);
+        self.refresh_tracker.mark_outdated();
         self.bootstrap.saved(founding, now);
         self.finish_input(now);
     }
@@ -484,14 +489,14 @@ impl Machine {
     pub fn set_keyring(&mut self, keyring: Result<Keyring, String>) {
         match keyring {
             Ok(keyring) => self.gossip.set_keyring(keyring),
-            Err(trouble) => self.gossip.set_key_trouble(trouble),
+            Err(problem) => self.gossip.set_key_trouble(problem),
         }
     }
 
     /// Returns the status of gossip encryption, without any key material.
-    pub fn secrecy(&self) -> Secrecy {
-        let KeyState { keys, trouble } = self.gossip.key_state().unwrap_or_default();
-        Secrecy { keys, trouble, stranger: self.gossip.stranger().cloned() }
+    pub fn secrecy(&self) -> EncryptionStatus {
+        let KeyState { keys, trouble: problem } = self.gossip.key_state().unwrap_or_default();
+        EncryptionStatus { keys, trouble: problem, stranger: self.gossip.stranger().cloned() }
     }
 
     /// Asks every member for its keyring status, optionally applying `change` first. Returns `None` if gossip is not

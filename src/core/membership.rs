@@ -19,11 +19,11 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     coordinate::{Coordinate, DIMENSIONS, ImpossibleCoordinate, distance},
-    metadata::{FoundingNews, Metadata},
+    metadata::{BootstrapSummary, Metadata},
 };
 
 use crate::{
-    choice::Choice,
+    choice::StringEnum,
     node::{Epoch, NodeId, Role},
 };
 
@@ -48,7 +48,7 @@ impl MemberStatus {
     }
 }
 
-impl Choice for MemberStatus {
+impl StringEnum for MemberStatus {
     const ALL: &'static [Self] = &[Self::Alive, Self::Suspect, Self::Failed, Self::Left];
 
     fn word(self) -> &'static str {

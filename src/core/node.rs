@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use uuid::{Uuid, fmt::Hyphenated};
 
-use crate::{choice::Choice, shown::is_plain};
+use crate::{choice::StringEnum, shown::is_plain};
 
 /// A node's unique id. It is derived from the key that the node generates on first start and keeps in its state
 /// directory, so it survives restarts and address changes. It is never the nil UUID.
@@ -187,7 +187,7 @@ macro_rules! name {
 
 /// Returns true if `text` has 1 to `longest` ASCII letters, digits, `-`, `_` or `.`, so that it needs no quoting in a
 /// shell.
-fn is_word(text: &str, longest: usize) -> bool {
+fn is_shell_safe_name(text: &str, longest: usize) -> bool {
     !text.is_empty()
         && text.len() <= longest
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
@@ -198,7 +198,7 @@ name!(
     ClusterName,
     "cluster name",
     "1 to 32 of the characters a-z A-Z 0-9 - _ .",
-    |text| is_word(text, 32)
+    |text| is_shell_safe_name(text, 32)
 );
 
 name!(
@@ -222,7 +222,7 @@ name!(
     EndpointName,
     "endpoint name",
     "1 to 32 of the characters a-z A-Z 0-9 - _ .",
-    |text| is_word(text, 32)
+    |text| is_shell_safe_name(text, 32)
 );
 
 name!(
@@ -230,7 +230,7 @@ name!(
     TagKey,
     "tag key",
     "1 to 64 of the characters a-z A-Z 0-9 - _ .",
-    |text| is_word(text, 64)
+    |text| is_shell_safe_name(text, 64)
 );
 
 /// Maximum number of endpoints per node.
@@ -252,7 +252,8 @@ pub fn check_endpoint(addr: &str) -> Result<(), InvalidName> {
     let is_ipv6 = |ip: &str| ip.parse::<std::net::Ipv6Addr>().is_ok();
     let is_host = |host: &str| match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
         Some(ip) => {
-            is_ipv6(ip) || ip.split_once('%').is_some_and(|(ip, zone)| is_ipv6(ip) && is_word(zone, 15))
+            is_ipv6(ip)
+                || ip.split_once('%').is_some_and(|(ip, zone)| is_ipv6(ip) && is_shell_safe_name(zone, 15))
         }
         None => is_name(host),
     };
@@ -300,7 +301,7 @@ pub enum Role {
     Observer,
 }
 
-impl Choice for Role {
+impl StringEnum for Role {
     const ALL: &'static [Self] = &[Self::Server, Self::Observer];
 
     fn word(self) -> &'static str {
@@ -329,14 +330,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_survives_printing_and_nil_is_none() {
+    fn id_round_trips_through_text_and_nil_is_rejected() {
         let id = NodeId::try_from([7; 16]).unwrap();
         assert_eq!(id.to_string().parse(), Ok(id));
         assert!(NodeId::try_from([0; 16]).is_err());
     }
 
     #[test]
-    fn an_epoch_never_goes_back() {
+    fn epoch_never_decreases() {
         assert_eq!(Epoch::next(None, 50), Epoch(50));
         assert_eq!(Epoch::next(Some(Epoch(70)), 50), Epoch(71), "the clock went back");
         assert_eq!(Epoch::next(Some(Epoch(70)), 90), Epoch(90));
@@ -344,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_name_says_which_rule_it_breaks() {
+    fn invalid_name_error_states_the_rule() {
         let error = "two words".parse::<ClusterName>().unwrap_err();
         assert_eq!(
             error.to_string(),
@@ -361,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_adds_no_argument_no_line_and_no_key() {
+    fn endpoint_cannot_inject_arguments_lines_or_config_keys() {
         for fine in ["db1:5001", "10.0.0.1:1", "[fd00::1]:65535", "[fe80::1%eth0]:1", "a_b-c.example.com:80"]
         {
             assert_eq!(check_endpoint(fine), Ok(()));

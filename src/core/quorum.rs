@@ -94,8 +94,8 @@ impl Quorum {
     }
 
     /// Returns the ids of the voters that appear in the membership view, whether alive or not.
-    pub fn known_voters(membership: &Membership, founding: &Status) -> Vec<NodeId> {
-        let voters = founding.cluster.iter().flat_map(|cluster| &cluster.voters);
+    pub fn known_voters(membership: &Membership, bootstrap: &Status) -> Vec<NodeId> {
+        let voters = bootstrap.cluster.iter().flat_map(|cluster| &cluster.voters);
         voters.filter_map(|voter| member_of(voter, membership)).map(|member| member.id).collect()
     }
 
@@ -104,16 +104,16 @@ impl Quorum {
     /// uses this node's id.
     pub fn assess(
         membership: &Membership,
-        founding: &Status,
+        bootstrap: &Status,
         expect: Option<NonZeroU16>,
         unheard: Option<&BTreeSet<NodeId>>,
         duplicate: Option<SocketAddr>,
     ) -> Self {
         let nobody = BTreeSet::new();
         let silent = unheard.unwrap_or(&nobody);
-        let mut quorum = match &founding.cluster {
-            Some(cluster) => Self::after_founding(membership, cluster, expect, silent),
-            None => Self::before_founding(membership, expect, silent),
+        let mut quorum = match &bootstrap.cluster {
+            Some(cluster) => Self::after_bootstrap(membership, cluster, expect, silent),
+            None => Self::before_bootstrap(membership, expect, silent),
         };
         quorum.stale = unheard.is_some();
         if quorum.stale {
@@ -128,14 +128,14 @@ impl Quorum {
             );
         }
         let differing = |reason: &&Reason| matches!(reason, Reason::VotersDiffer { .. });
-        if let Some(reason) = founding.remarks.iter().find(differing) {
+        if let Some(reason) = bootstrap.remarks.iter().find(differing) {
             quorum.status = QuorumStatus::Lost;
             quorum.reasons.push(reason.to_string());
         }
         if let Some(addr) = duplicate {
             quorum.status = QuorumStatus::Conflict;
             quorum.reasons = vec![Reason::DuplicateId { addr }.to_string()];
-        } else if let Decision::Conflict(conflict) = &founding.decision {
+        } else if let Decision::Conflict(conflict) = &bootstrap.decision {
             let clusters: Vec<_> = conflict.clusters.iter().map(ToString::to_string).collect();
             quorum.status = QuorumStatus::Conflict;
             quorum.reasons = vec![format!(
@@ -149,7 +149,7 @@ impl Quorum {
     /// Computes the quorum after bootstrap as a majority of the last known voters, so that a cluster that restarts with
     /// a dead voter is quorate immediately. A voter counts if its agent is active and its server is not reported as
     /// down.
-    fn after_founding(
+    fn after_bootstrap(
         membership: &Membership,
         cluster: &Cluster,
         expect: Option<NonZeroU16>,
@@ -221,10 +221,10 @@ impl Quorum {
     /// Computes the quorum before bootstrap. There are no voters yet, so the status is always `forming` and servers are
     /// counted against `expect`.
     pub fn forming(membership: &Membership, expect: Option<NonZeroU16>) -> Self {
-        Self::before_founding(membership, expect, &BTreeSet::new())
+        Self::before_bootstrap(membership, expect, &BTreeSet::new())
     }
 
-    fn before_founding(
+    fn before_bootstrap(
         membership: &Membership,
         expect: Option<NonZeroU16>,
         silent: &BTreeSet<NodeId>,
@@ -287,30 +287,31 @@ mod tests {
 
     use super::*;
     use crate::{
-        bootstrap::Listing,
-        membership::{FoundingNews, Metadata},
+        bootstrap::DisplayList,
+        membership::{BootstrapSummary, Metadata},
         node::{Endpoints, Epoch},
         signing::fixture::key,
     };
 
     /// The simulated condition of one server and its agent.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    enum Is {
-        Well,
+    enum SimulatedVoterState {
+        Healthy,
         /// Its agent is suspected; its server is up.
         Suspect,
         /// The agent is alive, but its server is not responding.
-        Serverless,
+        ServerDown,
         /// The agent is alive according to gossip, but this node has had no recent contact with it.
-        Unheard,
+        NoRecentContact,
         Failed,
         Left,
         /// The agent has not been seen since this node started.
         Unknown,
     }
-    use Is::{Failed, Left, Serverless, Suspect, Unheard, Unknown, Well};
+    use SimulatedVoterState::{Failed, Healthy, Left, NoRecentContact, ServerDown, Suspect, Unknown};
 
-    const ALL: [Is; 7] = [Well, Suspect, Serverless, Unheard, Failed, Left, Unknown];
+    const ALL: [SimulatedVoterState; 7] =
+        [Healthy, Suspect, ServerDown, NoRecentContact, Failed, Left, Unknown];
 
     fn id(number: usize) -> NodeId {
         key(u8::try_from(number).unwrap()).id()
@@ -321,24 +322,24 @@ mod tests {
         Instant::now()
     }
 
-    fn member(number: usize, is: Is, role: Role) -> Member {
+    fn member(number: usize, is: SimulatedVoterState, role: Role) -> Member {
         let status = match is {
             Suspect => MemberStatus::Suspect,
             Failed => MemberStatus::Failed,
             Left => MemberStatus::Left,
-            Well | Serverless | Unheard | Unknown => MemberStatus::Alive,
+            Healthy | ServerDown | NoRecentContact | Unknown => MemberStatus::Alive,
         };
         let server_up = match is {
             Suspect => Some(true),
-            Serverless => Some(false),
-            Well | Unheard | Failed | Left | Unknown => None,
+            ServerDown => Some(false),
+            Healthy | NoRecentContact | Failed | Left | Unknown => None,
         };
-        let founding = FoundingNews { server_up, ..FoundingNews::default() };
+        let summary = BootstrapSummary { server_up, ..BootstrapSummary::default() };
         Member {
             id: id(number),
             addr: ([127, 0, 0, 1], 7946).into(),
             status,
-            metadata: Metadata { role, founding, ..Metadata::nameless(id(number)) }.into(),
+            metadata: Metadata { role, founding: summary, ..Metadata::placeholder(id(number)) }.into(),
             epoch: Epoch(1),
             since: now(),
             last_heard: None,
@@ -350,12 +351,13 @@ mod tests {
     }
 
     /// Builds a membership of these servers plus two observers, and the set of servers without recent contact.
-    fn view(servers: &[Is]) -> (Membership, BTreeSet<NodeId>) {
+    fn view(servers: &[SimulatedVoterState]) -> (Membership, BTreeSet<NodeId>) {
         let seen = servers.iter().enumerate().filter(|(_, is)| **is != Unknown);
         let members = seen.map(|(number, is)| member(number, *is, Role::Server));
-        let members = members.chain([member(100, Failed, Role::Observer), member(101, Well, Role::Observer)]);
+        let members =
+            members.chain([member(100, Failed, Role::Observer), member(101, Healthy, Role::Observer)]);
         let members: BTreeMap<_, _> = members.map(|member| (member.id, member)).collect();
-        let silent = servers.iter().enumerate().filter(|(_, is)| **is == Unheard);
+        let silent = servers.iter().enumerate().filter(|(_, is)| **is == NoRecentContact);
         (Membership { index: 1, members }, silent.map(|(number, _)| id(number)).collect())
     }
 
@@ -384,16 +386,16 @@ mod tests {
     }
 
     /// Returns every combination of conditions for `count` servers.
-    fn mixtures(count: u32) -> impl Iterator<Item = Vec<Is>> {
+    fn all_combinations(count: u32) -> impl Iterator<Item = Vec<SimulatedVoterState>> {
         (0..ALL.len().pow(count)).map(move |number| {
             (0..count).map(|place| ALL[number / ALL.len().pow(place) % ALL.len()]).collect()
         })
     }
 
     #[test]
-    fn a_majority_is_counted_right_in_every_mixture_of_voters() {
+    fn majority_is_correct_for_every_combination_of_voter_states() {
         for count in 1..=4_u32 {
-            for servers in mixtures(count) {
+            for servers in all_combinations(count) {
                 for (is_old, established) in [(false, false), (false, true), (true, false), (true, true)] {
                     let (membership, unheard) = view(&servers);
                     let (voters, unheard) = (servers.len(), is_old.then_some(&unheard));
@@ -404,10 +406,13 @@ mod tests {
                         unheard,
                         None,
                     );
-                    let number = |wanted: &[Is]| servers.iter().filter(|is| wanted.contains(is)).count();
+                    let number = |wanted: &[SimulatedVoterState]| {
+                        servers.iter().filter(|is| wanted.contains(is)).count()
+                    };
                     // Recent contact matters only when the view is stale.
-                    let alive = number(&[Well, Suspect]) + if is_old { 0 } else { number(&[Unheard]) };
-                    let starting = if established { 0 } else { number(&[Serverless]) };
+                    let alive =
+                        number(&[Healthy, Suspect]) + if is_old { 0 } else { number(&[NoRecentContact]) };
+                    let starting = if established { 0 } else { number(&[ServerDown]) };
                     let status = match (alive * 2 > voters, (alive + starting) * 2 > voters) {
                         (true, _) if is_old && voters > 1 => QuorumStatus::Lost,
                         (true, _) => QuorumStatus::Quorate,
@@ -424,8 +429,8 @@ mod tests {
                     );
                     assert_eq!((quorum.missing.len(), quorum.stale), (voters - alive, is_old), "{case}");
                     assert_eq!(quorum.reasons.len(), voters - alive + usize::from(is_old), "{case}");
-                    let there =
-                        number(&[Well, Suspect, Serverless]) + if is_old { 0 } else { number(&[Unheard]) };
+                    let there = number(&[Healthy, Suspect, ServerDown])
+                        + if is_old { 0 } else { number(&[NoRecentContact]) };
                     assert_eq!(quorum.expect_met, there >= 2, "{case}");
                 }
             }
@@ -433,8 +438,8 @@ mod tests {
     }
 
     #[test]
-    fn before_the_founding_servers_are_counted_against_those_that_are_expected() {
-        for servers in mixtures(3) {
+    fn servers_are_counted_against_expect_before_bootstrap() {
+        for servers in all_combinations(3) {
             for (expect, required) in [(None, 0), (Some(1), 1), (Some(2), 2), (Some(3), 2), (Some(4), 3)] {
                 for is_old in [false, true] {
                     let (membership, unheard) = view(&servers);
@@ -445,9 +450,9 @@ mod tests {
                         is_old.then_some(&unheard),
                         None,
                     );
-                    let is_there = |is: &&Is| match is {
-                        Well | Suspect | Serverless => true,
-                        Unheard => !is_old,
+                    let is_there = |is: &&SimulatedVoterState| match is {
+                        Healthy | Suspect | ServerDown => true,
+                        NoRecentContact => !is_old,
                         Failed | Left | Unknown => false,
                     };
                     let (alive, expected) =
@@ -470,20 +475,21 @@ mod tests {
     }
 
     #[test]
-    fn two_of_one_id_and_lists_that_differ_are_no_quorum() {
-        let (membership, _) = view(&[Well; 3]);
+    fn duplicate_id_or_differing_voter_lists_mean_no_quorum() {
+        let (membership, _) = view(&[Healthy; 3]);
         let assess =
-            |founding: &Status, duplicate| Quorum::assess(&membership, founding, None, None, duplicate);
-        let mut founding = founding(Some(3), true);
-        assert!(assess(&founding, None).has_quorum());
-        assert_eq!(Quorum::known_voters(&membership, &founding), [0, 1, 2].map(id));
-        let twice = assess(&founding, Some(([10, 0, 0, 1], 7946).into()));
+            |bootstrap: &Status, duplicate| Quorum::assess(&membership, bootstrap, None, None, duplicate);
+        let mut bootstrap = founding(Some(3), true);
+        assert!(assess(&bootstrap, None).has_quorum());
+        assert_eq!(Quorum::known_voters(&membership, &bootstrap), [0, 1, 2].map(id));
+        let twice = assess(&bootstrap, Some(([10, 0, 0, 1], 7946).into()));
         assert_eq!((twice.status, twice.reasons.len()), (QuorumStatus::Conflict, 1));
-        founding.remarks = vec![Reason::VotersDiffer { one: Listing(vec![]), other: Listing(vec![]) }];
-        assert_eq!(assess(&founding, None).status, QuorumStatus::Lost);
-        founding.cluster.as_mut().unwrap().voters.clear();
-        founding.remarks.clear();
-        let nobody = assess(&founding, None);
+        bootstrap.remarks =
+            vec![Reason::VotersDiffer { one: DisplayList(vec![]), other: DisplayList(vec![]) }];
+        assert_eq!(assess(&bootstrap, None).status, QuorumStatus::Lost);
+        bootstrap.cluster.as_mut().unwrap().voters.clear();
+        bootstrap.remarks.clear();
+        let nobody = assess(&bootstrap, None);
         assert_eq!(
             (nobody.status, nobody.reasons.len()),
             (QuorumStatus::Lost, 1),
@@ -492,8 +498,8 @@ mod tests {
     }
 
     #[test]
-    fn the_index_grows_with_changes_alone() {
-        let (membership, _) = view(&[Well; 3]);
+    fn index_increases_only_on_change() {
+        let (membership, _) = view(&[Healthy; 3]);
         let assess = |voters| Quorum::assess(&membership, &founding(Some(voters), true), None, None, None);
         let mut quorum = assess(3);
         let now = now();
@@ -505,16 +511,17 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_is_missing_since_its_server_was_seen_to_be_silent() {
-        let founding = founding(Some(3), true);
+    fn voter_is_missing_since_its_server_became_unresponsive() {
+        let bootstrap = founding(Some(3), true);
         let begin = now();
-        let assess = |servers: &[Is]| Quorum::assess(&view(servers).0, &founding, None, None, None);
-        let mut quorum = assess(&[Well; 3]);
+        let assess =
+            |servers: &[SimulatedVoterState]| Quorum::assess(&view(servers).0, &bootstrap, None, None, None);
+        let mut quorum = assess(&[Healthy; 3]);
         for (servers, seconds, since) in [
-            ([Well, Well, Serverless], 5, Some(5)),
-            ([Well, Serverless, Serverless], 9, Some(5)),
-            ([Well; 3], 12, None),
-            ([Well, Well, Serverless], 20, Some(20)),
+            ([Healthy, Healthy, ServerDown], 5, Some(5)),
+            ([Healthy, ServerDown, ServerDown], 9, Some(5)),
+            ([Healthy; 3], 12, None),
+            ([Healthy, Healthy, ServerDown], 20, Some(20)),
         ] {
             quorum.update(assess(&servers), begin + Duration::from_secs(seconds));
             let last = quorum.missing.last().map(|missing| missing.since.unwrap());

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_that_would_act_is_written_out() {
+    fn escapes_control_and_invisible_characters() {
         assert_eq!(
             shown("a\nb\u{1b}[2J\u{202e}c\u{200b}\u{9b}31m"),
             "a\\u{a}b\\u{1b}[2J\\u{202e}c\\u{200b}\\u{9b}31m"

@@ -72,9 +72,9 @@ impl Domain {
 
 /// A node's Ed25519 key pair. It is stored in the node's persistent state; anyone with a copy can impersonate the node.
 #[derive(Clone)]
-pub struct NodeKey(Arc<Pair>);
+pub struct NodeKey(Arc<NodeKeyPair>);
 
-struct Pair {
+struct NodeKeyPair {
     secret: SigningKey,
     id: NodeId,
 }
@@ -84,7 +84,7 @@ impl NodeKey {
     pub fn new(secret: &Zeroizing<[u8; KEY_LEN]>) -> Self {
         let secret = SigningKey::from_bytes(secret);
         let id = id_of(secret.verifying_key().as_bytes());
-        Self(Arc::new(Pair { secret, id }))
+        Self(Arc::new(NodeKeyPair { secret, id }))
     }
 
     /// Returns the node id derived from this key.
@@ -104,9 +104,9 @@ impl NodeKey {
     }
 
     /// Signs a statement.
-    pub(crate) fn seal(&self, domain: Domain, cluster: &ClusterName, content: &[u8]) -> Seal {
+    pub(crate) fn sign(&self, domain: Domain, cluster: &ClusterName, content: &[u8]) -> SignatureWithKey {
         let signature = self.0.secret.sign(&domain.bytes(cluster, content));
-        Seal { key: self.0.secret.verifying_key().to_bytes(), signature: signature.to_bytes() }
+        SignatureWithKey { key: self.0.secret.verifying_key().to_bytes(), signature: signature.to_bytes() }
     }
 }
 
@@ -168,7 +168,7 @@ fn id_of(key: &[u8; KEY_LEN]) -> NodeId {
 
 /// A signature together with the public key that verifies it, 96 bytes in total.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Seal {
+pub struct SignatureWithKey {
     key: [u8; KEY_LEN],
     signature: [u8; SIGNATURE_LEN],
 }
@@ -178,7 +178,7 @@ pub struct Seal {
 #[error("the signature does not match the statement")]
 pub struct Forged;
 
-impl Seal {
+impl SignatureWithKey {
     /// Length on the wire, in bytes.
     pub(crate) const LEN: usize = KEY_LEN + SIGNATURE_LEN;
 
@@ -216,7 +216,7 @@ impl Seal {
 }
 
 /// Encodes the public key and signature as a 96-byte CBOR byte string.
-impl<C> Encode<C> for Seal {
+impl<C> Encode<C> for SignatureWithKey {
     fn encode<W: minicbor::encode::Write>(
         &self,
         e: &mut minicbor::Encoder<W>,
@@ -226,7 +226,7 @@ impl<C> Encode<C> for Seal {
     }
 }
 
-impl<'b, C> Decode<'b, C> for Seal {
+impl<'b, C> Decode<'b, C> for SignatureWithKey {
     fn decode(d: &mut minicbor::Decoder<'b>, context: &mut C) -> Result<Self, minicbor::decode::Error> {
         let bytes: ByteArray<{ Self::LEN }> = d.decode_with(context)?;
         Ok(Self::from_bytes(&bytes))
@@ -248,7 +248,7 @@ pub struct Signed<T> {
     cluster: ClusterName,
     /// The exact bytes that were signed, including any fields that only a later version understands.
     bytes: Vec<u8>,
-    seal: Seal,
+    seal: SignatureWithKey,
 }
 
 impl<T> Signed<T> {
@@ -272,24 +272,28 @@ impl<T: Statement> Signed<T> {
     /// Signs a statement.
     pub(crate) fn new(key: &NodeKey, cluster: &ClusterName, content: T) -> Self {
         let bytes = minicbor::to_vec(&content).expect("writing to a vector cannot fail");
-        Self::encoded(key, cluster, content, bytes)
+        Self::with_bytes(key, cluster, content, bytes)
     }
 
     /// Signs `bytes`, which must decode to `content` and may have additional fields.
-    pub(crate) fn encoded(key: &NodeKey, cluster: &ClusterName, content: T, bytes: Vec<u8>) -> Self {
-        let seal = key.seal(T::DOMAIN, cluster, &bytes);
+    pub(crate) fn with_bytes(key: &NodeKey, cluster: &ClusterName, content: T, bytes: Vec<u8>) -> Self {
+        let seal = key.sign(T::DOMAIN, cluster, &bytes);
         Self { content, signer: key.id(), cluster: cluster.clone(), bytes, seal }
     }
 
-    fn verify(sealed: Sealed) -> Result<Self, Unreadable> {
+    fn verify(sealed: SignedEncoding) -> Result<Self, SignedDecodeError> {
         let (cluster, bytes, seal) = (sealed.cluster.parse()?, Vec::from(sealed.bytes), sealed.seal);
         let signer = seal.signer(T::DOMAIN, &cluster, &bytes)?;
         let content = minicbor::decode(&bytes)?;
         Ok(Self { content, signer, cluster, bytes, seal })
     }
 
-    fn sealed(&self) -> Sealed {
-        Sealed { cluster: self.cluster.to_string(), bytes: self.bytes.clone().into(), seal: self.seal }
+    fn to_encoding(&self) -> SignedEncoding {
+        SignedEncoding {
+            cluster: self.cluster.to_string(),
+            bytes: self.bytes.clone().into(),
+            seal: self.seal,
+        }
     }
 }
 
@@ -303,7 +307,7 @@ impl<T> std::ops::Deref for Signed<T> {
 
 /// The reason that a signed statement was rejected.
 #[derive(Debug, thiserror::Error)]
-enum Unreadable {
+enum SignedDecodeError {
     #[error(transparent)]
     Forged(#[from] Forged),
     #[error(transparent)]
@@ -317,20 +321,20 @@ enum Unreadable {
 ///
 /// # Errors
 /// Fails if the bytes do not decode as a statement of this type.
-pub(crate) fn claimed<T: Statement>(bytes: &[u8]) -> Result<(NodeId, T), minicbor::decode::Error> {
-    let sealed: Sealed = minicbor::decode(bytes)?;
+pub(crate) fn decode_unverified<T: Statement>(bytes: &[u8]) -> Result<(NodeId, T), minicbor::decode::Error> {
+    let sealed: SignedEncoding = minicbor::decode(bytes)?;
     Ok((id_of(&sealed.seal.key), minicbor::decode(&sealed.bytes)?))
 }
 
 /// The encoding of a signed statement on the wire and on disk.
 #[derive(Encode, Decode)]
-struct Sealed {
+struct SignedEncoding {
     #[n(0)]
     cluster: String,
     #[n(1)]
     bytes: ByteVec,
     #[n(2)]
-    seal: Seal,
+    seal: SignatureWithKey,
 }
 
 impl<C, T: Statement> Encode<C> for Signed<T> {
@@ -339,7 +343,7 @@ impl<C, T: Statement> Encode<C> for Signed<T> {
         e: &mut minicbor::Encoder<W>,
         context: &mut C,
     ) -> Result<(), minicbor::encode::Error<W::Error>> {
-        self.sealed().encode(e, context)
+        self.to_encoding().encode(e, context)
     }
 }
 
@@ -353,7 +357,7 @@ impl<'b, C, T: Statement> Decode<'b, C> for Signed<T> {
 impl<T: Statement> Serialize for Signed<T> {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         use serde::ser::Error as _;
-        let bytes = minicbor::to_vec(self.sealed()).map_err(S::Error::custom)?;
+        let bytes = minicbor::to_vec(self.to_encoding()).map_err(S::Error::custom)?;
         serializer.serialize_str(&STANDARD.encode(bytes))
     }
 }

@@ -17,18 +17,18 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use bytes::Bytes;
 
-use self::sealed::{Sealed, Sealer};
+use self::sealed::{SealedPacket, Sealer};
 pub use self::{
     error::WireError,
     key::{Key, KeyChange, KeyError, KeyId, Keyring},
     packet::{Kind, LONG_FRAME, MAX_DATAGRAM, MAX_FRAME, MAX_PAYLOAD},
     packet_id::PacketId,
     plain::{open, seal},
-    report::{KeyState, MemberKeys, Secrecy, Stranger},
+    report::{EncryptionStatus, ForeignSender, KeyState, MemberKeys},
     sealed::{Encryption, Gate},
 };
 pub(crate) use self::{
-    packet::{Admitted, Opened, Origin},
+    packet::{OpenedPacket, PacketOrigin, ReplayCheck},
     senders::Freshness,
 };
 use crate::node::ClusterName;
@@ -59,7 +59,7 @@ impl Wire {
     }
 
     /// Returns the overhead of the unencrypted envelope, in bytes.
-    pub(crate) fn plain_envelope(&self) -> usize {
+    pub(crate) fn plain_overhead(&self) -> usize {
         plain::overhead(&self.cluster)
     }
 
@@ -98,8 +98,8 @@ impl Wire {
     }
 
     /// Records which key the agent at `addr` has just used, so that packets to it use a key that it can decrypt.
-    pub(crate) fn note_key(&mut self, addr: SocketAddr, origin: Option<Origin>) {
-        let (Some(sealer), Some(Origin { key, .. })) = (&self.sealer, origin) else { return };
+    pub(crate) fn record_key(&mut self, addr: SocketAddr, origin: Option<PacketOrigin>) {
+        let (Some(sealer), Some(PacketOrigin { key, .. })) = (&self.sealer, origin) else { return };
         if key == sealer.keyring().sending().id() {
             self.other_keys.remove(&addr);
         } else if self.other_keys.len() < senders::MAX_SENDERS {
@@ -113,7 +113,7 @@ impl Wire {
     }
 
     /// Wraps the response to a request, encrypting it with the same key as the request.
-    pub(crate) fn seal_reply(&mut self, kind: Kind, payload: &[u8], request: Option<Origin>) -> Bytes {
+    pub(crate) fn seal_reply(&mut self, kind: Kind, payload: &[u8], request: Option<PacketOrigin>) -> Bytes {
         let (key, packet) = (request.map(|origin| origin.key), request.map(|origin| origin.packet));
         self.wrap(key, kind, payload, packet)
     }
@@ -136,19 +136,20 @@ impl Wire {
             return (seal(&self.cluster, Kind::Request, payload), None);
         };
         let proof = self.proofs.get(&to).copied().unwrap_or_default().to_bytes();
-        let Sealed { packet, id } = sealer.seal(&self.cluster, key, Kind::Request, &[&proof, payload], None);
+        let SealedPacket { packet, id } =
+            sealer.seal(&self.cluster, key, Kind::Request, &[&proof, payload], None);
         (packet, Some(id))
     }
 
     /// Wraps a query for the peer's cluster name, which any holder of `key` can decrypt. Returns its id too.
     pub(crate) fn seal_name_query(&mut self, key: KeyId) -> (Bytes, Option<PacketId>) {
         let Some(sealer) = &mut self.sealer else { return (seal(&self.cluster, Kind::Refusal, &[]), None) };
-        let Sealed { packet, id } = sealer.seal(&self.cluster, Some(key), Kind::Refusal, &[], None);
+        let SealedPacket { packet, id } = sealer.seal(&self.cluster, Some(key), Kind::Refusal, &[], None);
         (packet, Some(id))
     }
 
     /// Wraps this cluster's name as the response to a query.
-    pub(crate) fn seal_name(&mut self, query: Origin) -> Bytes {
+    pub(crate) fn seal_name(&mut self, query: PacketOrigin) -> Bytes {
         let name = self.cluster.clone();
         self.seal_reply(Kind::Refusal, name.as_str().as_bytes(), Some(query))
     }
@@ -158,8 +159,8 @@ impl Wire {
         &self,
         frame: &'a mut [u8],
         request: Option<PacketId>,
-    ) -> Result<Opened<'a>, WireError> {
-        let opened = self.open_whole(frame, request)?;
+    ) -> Result<OpenedPacket<'a>, WireError> {
+        let opened = self.open_in_place(frame, request)?;
         if opened.kind != Kind::Refusal {
             return Ok(opened);
         }
@@ -169,39 +170,39 @@ impl Wire {
     }
 
     /// Unwraps a datagram.
-    pub(crate) fn open<'a>(&self, packet: &'a [u8]) -> Result<Opened<'a>, WireError> {
+    pub(crate) fn open<'a>(&self, packet: &'a [u8]) -> Result<OpenedPacket<'a>, WireError> {
         if self.sealer.is_none() {
             return self.open_plain(packet);
         }
         let mut copy = packet.to_vec();
-        let Opened { kind, payload, origin } = self.open_whole(&mut copy, None)?;
-        Ok(Opened { kind, payload: payload.into_owned().into(), origin })
+        let OpenedPacket { kind, payload, origin } = self.open_in_place(&mut copy, None)?;
+        Ok(OpenedPacket { kind, payload: payload.into_owned().into(), origin })
     }
 
     /// Unwraps a frame in place. If `request` is given, an encrypted frame is accepted only as the response to that
     /// request.
-    pub(crate) fn open_whole<'a>(
+    pub(crate) fn open_in_place<'a>(
         &self,
         packet: &'a mut [u8],
         request: Option<PacketId>,
-    ) -> Result<Opened<'a>, WireError> {
+    ) -> Result<OpenedPacket<'a>, WireError> {
         match &self.sealer {
             Some(sealer) => sealer.open(&self.cluster, packet, request),
             None => self.open_plain(packet),
         }
     }
 
-    fn open_plain<'a>(&self, packet: &'a [u8]) -> Result<Opened<'a>, WireError> {
+    fn open_plain<'a>(&self, packet: &'a [u8]) -> Result<OpenedPacket<'a>, WireError> {
         if sealed::is_sealed(packet) {
             return Err(WireError::Encrypted);
         }
         let (kind, payload) = open(&self.cluster, packet)?;
-        Ok(Opened { kind, payload: payload.into(), origin: None })
+        Ok(OpenedPacket { kind, payload: payload.into(), origin: None })
     }
 
     /// Checks a datagram against its sender's replay window and marks it as seen. Records nothing if the sender is
     /// unknown.
-    pub(crate) fn check_and_mark(&mut self, origin: Option<Origin>) -> Freshness {
+    pub(crate) fn check_and_mark(&mut self, origin: Option<PacketOrigin>) -> Freshness {
         match (&mut self.sealer, origin) {
             (Some(sealer), Some(origin)) => sealer.check_and_mark(origin.packet),
             _ => Freshness::New,
@@ -210,10 +211,10 @@ impl Wire {
 
     /// Records a response from `from`, which proves that its sender is currently running. Keeps its packet id as the
     /// freshness proof for the next request.
-    pub(crate) fn note_answer(&mut self, from: SocketAddr, origin: Option<Origin>) {
-        let Some(Origin { packet, .. }) = origin else { return };
+    pub(crate) fn record_response(&mut self, from: SocketAddr, origin: Option<PacketOrigin>) {
+        let Some(PacketOrigin { packet, .. }) = origin else { return };
         self.admit(origin);
-        self.note_key(from, origin);
+        self.record_key(from, origin);
         if self.proofs.len() >= senders::MAX_SENDERS && !self.proofs.contains_key(&from) {
             self.proofs.pop_first();
         }
@@ -221,7 +222,7 @@ impl Wire {
     }
 
     /// Starts replay tracking for a sender that is known to be running. All its earlier packets count as replays.
-    pub(crate) fn admit(&mut self, origin: Option<Origin>) {
+    pub(crate) fn admit(&mut self, origin: Option<PacketOrigin>) {
         if let (Some(sealer), Some(origin)) = (&mut self.sealer, origin) {
             sealer.admit(origin.packet);
         }
@@ -229,10 +230,10 @@ impl Wire {
 
     /// Checks that a request is not a replay. It must quote the id of a packet sent by this process. If its sender is
     /// unknown, that packet must have been sent after the last eviction of a sender from the replay table.
-    pub(crate) fn admit_request<'a>(&mut self, opened: &'a Opened<'_>) -> Admitted<'a> {
+    pub(crate) fn admit_request<'a>(&mut self, opened: &'a OpenedPacket<'_>) -> ReplayCheck<'a> {
         match (&mut self.sealer, opened.origin) {
             (Some(sealer), Some(origin)) => sealer.admit_request(origin.packet, &opened.payload),
-            _ => Admitted::New(&opened.payload),
+            _ => ReplayCheck::Fresh(&opened.payload),
         }
     }
 }

@@ -10,18 +10,18 @@ use std::{
 use tokio::sync::oneshot;
 
 /// Pause after an accept error, because an immediate retry would fail too.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(100);
 /// Minimum interval between log messages. Errors in between are only counted.
-const LOG_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The connections that may be evicted to make room for new ones, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Crowd(VecDeque<oneshot::Sender<()>>);
+pub(crate) struct EvictionQueue(VecDeque<oneshot::Sender<()>>);
 
-impl Crowd {
+impl EvictionQueue {
     /// Registers a connection and returns the receiver for its eviction signal. Dropping the receiver exempts it from
     /// eviction.
-    pub(crate) fn admit(&mut self) -> oneshot::Receiver<()> {
+    pub(crate) fn register(&mut self) -> oneshot::Receiver<()> {
         let (caller, sent_away) = oneshot::channel();
         self.0.push_back(caller);
         sent_away
@@ -34,7 +34,7 @@ impl Crowd {
     }
 
     /// Evicts the oldest connection that is still registered.
-    pub(crate) fn send_eldest_away(&mut self) {
+    pub(crate) fn evict_oldest(&mut self) {
         while self.0.pop_front().is_some_and(|eldest| eldest.send(()).is_err()) {}
     }
 }
@@ -43,31 +43,31 @@ impl Crowd {
 #[derive(Debug, Default)]
 pub(crate) struct AcceptFailures {
     /// Time of the last log message.
-    logged: Option<Instant>,
+    last_logged: Option<Instant>,
     /// Number of errors since the last log message.
-    unlogged: u64,
+    suppressed: u64,
 }
 
 impl AcceptFailures {
     /// Records an accept error and pauses. `what` names the kind of connection in the log.
     pub(crate) async fn pause(&mut self, what: &'static str, error: &io::Error) {
-        if let Some(untold) = self.note(now()) {
+        if let Some(untold) = self.record(now()) {
             tracing::warn!(
                 what, %error, untold,
                 "cannot accept a connection; if too many files are open, raise the limit (ulimit -n, LimitNOFILE=)"
             );
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(ACCEPT_ERROR_DELAY).await;
     }
 
     /// Records an error. If a log message is due, returns the number of errors suppressed since the last one.
-    fn note(&mut self, now: Instant) -> Option<u64> {
-        if self.logged.is_some_and(|logged| now.duration_since(logged) < LOG_EVERY) {
-            self.unlogged += 1;
+    fn record(&mut self, now: Instant) -> Option<u64> {
+        if self.last_logged.is_some_and(|logged| now.duration_since(logged) < LOG_INTERVAL) {
+            self.suppressed += 1;
             return None;
         }
-        self.logged = Some(now);
-        Some(std::mem::take(&mut self.unlogged))
+        self.last_logged = Some(now);
+        Some(std::mem::take(&mut self.suppressed))
     }
 }
 
@@ -81,21 +81,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_eldest_who_is_there_goes_first() {
-        let mut crowd = Crowd::default();
-        let [gone, mut eldest, mut next] = [(); 3].map(|()| crowd.admit());
+    fn evicts_oldest_open_connection_first() {
+        let mut crowd = EvictionQueue::default();
+        let [gone, mut eldest, mut next] = [(); 3].map(|()| crowd.register());
         drop(gone);
         assert_eq!(crowd.count(), 2);
-        crowd.send_eldest_away();
+        crowd.evict_oldest();
         assert!(eldest.try_recv().is_ok() && next.try_recv().is_err());
         assert_eq!(crowd.count(), 1);
     }
 
     #[test]
-    fn failures_are_logged_once_a_minute_with_the_number_of_the_others() {
+    fn failures_are_logged_once_a_minute_with_suppressed_count() {
         let begin = now();
         let mut failures = AcceptFailures::default();
-        let logged: Vec<_> = (0..1_201).filter_map(|tenth| failures.note(begin + tenth * PAUSE)).collect();
+        let logged: Vec<_> =
+            (0..1_201).filter_map(|tenth| failures.record(begin + tenth * ACCEPT_ERROR_DELAY)).collect();
         assert_eq!(logged, [0, 599, 599]);
     }
 }

@@ -103,7 +103,7 @@ pub fn choose(
         Ok(Advertised { addr, because })
     };
     match asked {
-        Some(Advertise::Addr(ip, _)) if !takes(bound, *ip) => {
+        Some(Advertise::Addr(ip, _)) if !supports_family(bound, *ip) => {
             Err(AdvertiseError::OtherFamily { asked: *ip, bound })
         }
         Some(Advertise::Addr(ip, port)) => at(*ip, *port, "as --advertise says".to_owned()),
@@ -111,7 +111,7 @@ pub fn choose(
             let own = candidates(interfaces, bound, |addr| addr.name == *name);
             let first = own.first().ok_or_else(|| AdvertiseError::NoInterface {
                 name: name.clone(),
-                there: listed(interfaces, |addr| addr.name.clone()),
+                there: format_available(interfaces, |addr| addr.name.clone()),
             })?;
             at(first.ip, *port, format!("the address of {name}, as --advertise says"))
         }
@@ -119,7 +119,7 @@ pub fn choose(
             let inside = candidates(interfaces, bound, |addr| network.contains(&addr.ip));
             let first = inside.first().ok_or_else(|| AdvertiseError::NotInNetwork {
                 network: network.to_string(),
-                there: listed(interfaces, |addr| addr.ip.to_string()),
+                there: format_available(interfaces, |addr| addr.ip.to_string()),
             })?;
             let because = format!("the address of {} in {network}, as --advertise says", first.name);
             at(first.ip, *port, because)
@@ -130,7 +130,7 @@ pub fn choose(
         None => {
             let all = candidates(interfaces, bound, |_| true);
             let first = all.first().ok_or(AdvertiseError::Nothing)?;
-            at(first.ip, None, reason(first, all.len()))
+            at(first.ip, None, explain_choice(first, all.len()))
         }
     }
 }
@@ -169,7 +169,10 @@ fn candidates(
     wanted: impl Fn(&InterfaceAddr) -> bool,
 ) -> Vec<&InterfaceAddr> {
     let usable = |addr: &&InterfaceAddr| {
-        !is_link_local(addr.ip) && !addr.ip.is_unspecified() && takes(bound, addr.ip) && wanted(addr)
+        !is_link_local(addr.ip)
+            && !addr.ip.is_unspecified()
+            && supports_family(bound, addr.ip)
+            && wanted(addr)
     };
     let mut found: Vec<&InterfaceAddr> = interfaces.iter().filter(usable).collect();
     // The sort is stable, so ties keep the operating system's order.
@@ -178,7 +181,7 @@ fn candidates(
 }
 
 /// Returns true if a socket bound to `bound` supports the IP family of `ip`. A socket bound to `[::]` supports both.
-fn takes(bound: SocketAddr, ip: IpAddr) -> bool {
+fn supports_family(bound: SocketAddr, ip: IpAddr) -> bool {
     ip.is_ipv4() == bound.is_ipv4() || bound.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED)
 }
 
@@ -223,7 +226,7 @@ fn is_link_local(ip: IpAddr) -> bool {
     }
 }
 
-fn reason(chosen: &InterfaceAddr, of: usize) -> String {
+fn explain_choice(chosen: &InterfaceAddr, of: usize) -> String {
     let others = match of {
         1 => String::new(),
         of => format!(", preferred to {} more; --advertise picks another", of - 1),
@@ -243,7 +246,7 @@ fn reason(chosen: &InterfaceAddr, of: usize) -> String {
 }
 
 /// Returns a comma-separated list of the distinct addresses or interface names, for error messages.
-fn listed(interfaces: &[InterfaceAddr], what: impl Fn(&InterfaceAddr) -> String) -> String {
+fn format_available(interfaces: &[InterfaceAddr], what: impl Fn(&InterfaceAddr) -> String) -> String {
     let mut names: Vec<String> = Vec::new();
     for name in interfaces.iter().filter(|addr| !is_link_local(addr.ip)).map(what) {
         if !names.contains(&name) {
@@ -268,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_several_hosts_have_comes_last() {
+    fn likely_shared_addresses_rank_last() {
         let chosen = |addrs: &[(&str, &str)]| {
             choose(None, "0.0.0.0:1".parse().unwrap(), &host(addrs)).unwrap().addr.ip().to_string()
         };
@@ -280,7 +283,7 @@ mod tests {
         assert_eq!(chosen(&[services]), "10.96.0.1");
     }
 
-    fn usual() -> Vec<InterfaceAddr> {
+    fn typical_interfaces() -> Vec<InterfaceAddr> {
         host(&[
             ("lo", "127.0.0.1"),
             ("docker0", "172.17.0.1"),
@@ -301,57 +304,74 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_for_wins() {
+    fn advertise_flag_takes_precedence() {
         let ip = "198.51.100.7".parse().unwrap();
         let because = "as --advertise says";
-        chosen(Some(Advertise::Addr(ip, None)), "0.0.0.0:7946", &usual(), ("198.51.100.7:7946", because));
-        chosen(Some(Advertise::Addr(ip, Some(9))), "0.0.0.0:7946", &usual(), ("198.51.100.7:9", because));
+        chosen(
+            Some(Advertise::Addr(ip, None)),
+            "0.0.0.0:7946",
+            &typical_interfaces(),
+            ("198.51.100.7:7946", because),
+        );
+        chosen(
+            Some(Advertise::Addr(ip, Some(9))),
+            "0.0.0.0:7946",
+            &typical_interfaces(),
+            ("198.51.100.7:9", because),
+        );
         chosen(
             Some(Advertise::Interface("eth1".to_owned(), None)),
             "0.0.0.0:7946",
-            &usual(),
+            &typical_interfaces(),
             ("203.0.113.9:7946", "the address of eth1, as --advertise says"),
         );
         chosen(
             Some(Advertise::Network("172.16.0.0/12".parse().unwrap(), Some(1))),
             "0.0.0.0:7946",
-            &usual(),
+            &typical_interfaces(),
             ("172.17.0.1:1", "the address of docker0 in 172.16.0.0/12, as --advertise says"),
         );
     }
 
     #[test]
-    fn an_address_of_a_family_that_the_socket_does_not_take_is_refused() {
+    fn rejects_address_family_the_socket_does_not_support() {
         let asked = Advertise::Addr("198.51.100.7".parse().unwrap(), None);
-        let error = choose(Some(&asked), "[::1]:7946".parse().unwrap(), &usual()).unwrap_err().to_string();
+        let error = choose(Some(&asked), "[::1]:7946".parse().unwrap(), &typical_interfaces())
+            .unwrap_err()
+            .to_string();
         assert!(error.starts_with("--advertise 198.51.100.7: --bind [::1]:7946 does not support"), "{error}");
-        chosen(Some(asked), "[::]:7946", &usual(), ("198.51.100.7:7946", "as --advertise says"));
+        chosen(Some(asked), "[::]:7946", &typical_interfaces(), ("198.51.100.7:7946", "as --advertise says"));
     }
 
     #[test]
-    fn a_socket_for_both_families_may_have_addresses_of_one_only() {
+    fn dual_stack_socket_advertises_ipv4_on_ipv4_only_host() {
         let interfaces = host(&[("lo", "127.0.0.1"), ("eth0", "10.1.2.3")]);
         let choice = choose(None, "[::]:7946".parse().unwrap(), &interfaces).unwrap();
         assert_eq!(choice.addr, "10.1.2.3:7946".parse().unwrap());
     }
 
     #[test]
-    fn a_bound_address_is_advertised() {
-        chosen(None, "127.0.0.1:7946", &usual(), ("127.0.0.1:7946", "the address that --bind names"));
+    fn advertises_specific_bind_address() {
+        chosen(
+            None,
+            "127.0.0.1:7946",
+            &typical_interfaces(),
+            ("127.0.0.1:7946", "the address that --bind names"),
+        );
     }
 
     #[test]
-    fn otherwise_the_likeliest_address_of_the_family() {
+    fn defaults_to_most_reachable_address_of_bound_family() {
         chosen(
             None,
             "0.0.0.0:7946",
-            &usual(),
+            &typical_interfaces(),
             ("10.1.2.3:7946", "the private address of eth0, preferred to 3 more; --advertise picks another"),
         );
         chosen(
             None,
             "[::]:7946",
-            &usual(),
+            &typical_interfaces(),
             ("[fd00::3]:7946", "the private address of eth0, preferred to 5 more; --advertise picks another"),
         );
         let public = host(&[("lo", "127.0.0.1"), ("eth0", "203.0.113.9")]);
@@ -376,18 +396,18 @@ mod tests {
     }
 
     #[test]
-    fn a_host_of_ipv6_alone_is_bound_for_both_families() {
+    fn ipv6_only_host_binds_dual_stack() {
         let any = |text: &str| text.parse::<SocketAddr>().unwrap();
         let alone = host(&[("lo", "127.0.0.1"), ("lo", "::1"), ("eth0", "fe80::1"), ("eth0", "fd00::3")]);
         assert_eq!(bound_for(any("0.0.0.0:7946"), &alone), any("[::]:7946"));
         assert_eq!(bound_for(any("127.0.0.1:7946"), &alone), any("127.0.0.1:7946"), "as asked");
-        for interfaces in [usual(), host(&[("lo", "127.0.0.1"), ("lo", "::1")]), vec![]] {
+        for interfaces in [typical_interfaces(), host(&[("lo", "127.0.0.1"), ("lo", "::1")]), vec![]] {
             assert_eq!(bound_for(any("0.0.0.0:7946"), &interfaces), any("0.0.0.0:7946"));
         }
     }
 
     #[test]
-    fn an_address_is_taken_over_when_it_comes_and_when_the_one_before_is_gone() {
+    fn switches_address_only_from_loopback_or_a_vanished_one() {
         let (bound, lo) = ("0.0.0.0:7946".parse().unwrap(), ("lo", "127.0.0.1"));
         let next = |asked: Option<&Advertise>, now: &str, interfaces: &[(&str, &str)]| {
             moved(asked, bound, now.parse().unwrap(), &host(interfaces)).map(|next| next.addr.to_string())
@@ -411,9 +431,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_an_error_that_says_what_is() {
+    fn missing_interface_or_network_error_lists_available_ones() {
         let bound = "0.0.0.0:7946".parse().unwrap();
-        let error = |asked| choose(Some(&asked), bound, &usual()).unwrap_err().to_string();
+        let error = |asked| choose(Some(&asked), bound, &typical_interfaces()).unwrap_err().to_string();
         assert_eq!(
             error(Advertise::Interface("wlan0".to_owned(), None)),
             "--advertise wlan0: no interface of that name has a usable address here; available: lo, docker0, eth1, \

@@ -30,17 +30,17 @@ use tokio::{
 };
 use zeroize::Zeroizing;
 
-pub use self::{core::Ended, error::AgentError};
+pub use self::{core::AgentExit, error::AgentError};
 use self::{
-    core::{Core, Inputs, Outputs},
-    rereading::Keeper,
+    core::{EventLoop, EventLoopInputs, EventLoopOutputs},
+    rereading::ConfigReloader,
 };
 use crate::{
     advertise::{self, Advertised},
-    bootstrap::{FoundingRecord, NodeRecord, SeedGate},
-    choice::Choice as _,
+    bootstrap::{BootstrapRecord, NodeRecord, SeedGate},
+    choice::StringEnum as _,
     config::{Config, sources::Sources},
-    configuration::Configuration,
+    configuration::LiveConfig,
     descriptors,
     gossip::{self, Gossip, Peer, Settings},
     handle::Handle,
@@ -49,13 +49,13 @@ use crate::{
     machine::Machine,
     node::{Endpoints, Epoch},
     reactions,
-    reporter::{Reporter, Wished, data_loss},
-    retry_join::Source,
+    reporter::{QueuedChangeRequest, Reconciler, data_loss},
+    retry_join::ProviderPoller,
     servers::Driver,
     service_manager::ServiceManager,
     shutdown::Signals,
     signing::NodeKey,
-    snapshot::{About, Clock},
+    snapshot::{AgentStartupInfo, Clock},
     sockets::{self, Sockets},
     state_dir::{StateDir, StateError},
     token::Token,
@@ -64,7 +64,7 @@ use crate::{
 };
 
 /// Capacity of each channel between tasks. A sender waits if the channel is full.
-const QUEUE: usize = 256;
+const CHANNEL_CAPACITY: usize = 256;
 
 /// Runs an agent until SIGTERM, SIGINT or a `leave` request. If the agent hangs, a watchdog logs an error and exits the
 /// process. SIGHUP reloads `sources`, from which `config` was built.
@@ -74,28 +74,28 @@ const QUEUE: usize = 256;
 pub async fn run(config: Config, sources: Sources, (log, levels): (&Log, Levels)) -> Result<(), AgentError> {
     let mut signals = Signals::catch()?;
     descriptors::raise();
-    let (mut keeper, configuration) = Keeper::new(config, sources, levels)?;
+    let (mut keeper, configuration) = ConfigReloader::new(config, sources, levels)?;
     loop {
-        match Box::pin(run_life(configuration.clone(), &mut keeper, log, &mut signals)).await? {
-            Ended::Left => return Ok(()),
-            Ended::StartOver => tracing::info!("starting over as a new node"),
-            Ended::Moved => tracing::info!("restarting at this host's new address"),
+        match Box::pin(run_until_restart(configuration.clone(), &mut keeper, log, &mut signals)).await? {
+            AgentExit::Left => return Ok(()),
+            AgentExit::StartOver => tracing::info!("starting over as a new node"),
+            AgentExit::Moved => tracing::info!("restarting at this host's new address"),
         }
     }
 }
 
-async fn run_life(
-    configuration: Configuration,
-    keeper: &mut Keeper,
+async fn run_until_restart(
+    configuration: LiveConfig,
+    keeper: &mut ConfigReloader,
     log: &Log,
     signals: &mut Signals,
-) -> Result<Ended, AgentError> {
+) -> Result<AgentExit, AgentError> {
     let config = configuration.now().config.clone();
     let mut agent = Agent::bind_with(configuration).await?;
     let handle = agent.handle();
     let at = handle.snapshot().about.advertised;
-    agent.core.tell(ServiceManager::of_this_process());
-    watchdog::watch(agent.core.pulse(), log.clone())?;
+    agent.event_loop.set_service_manager(ServiceManager::of_this_process());
+    watchdog::watch(agent.event_loop.heartbeat(), log.clone())?;
     let (stop, stopping) = watch::channel(false);
     let running = agent.run(async move {
         let mut stopping = stopping;
@@ -106,19 +106,19 @@ async fn run_life(
     });
     tokio::pin!(running);
     let moves = async {
-        let next = moving::await_move(&config, at).await;
+        let next = moving::wait_for_address_change(&config, at).await;
         tracing::info!(
             was = %at, now = %next.addr, because = next.because,
             "this host's address has changed; the agent is moving to the new one"
         );
-        handle.move_away().await;
+        handle.leave_to_move().await;
         std::future::pending::<()>().await;
     };
     tokio::select! {
         ended = &mut running => return ended,
         () = signals.next() => stop.send_replace(true),
-        () = moves => return Ok(Ended::Moved),
-        () = keeper.keep(&handle) => return Err(AgentError::TaskEnded("configuration")),
+        () = moves => return Ok(AgentExit::Moved),
+        () = keeper.serve(&handle) => return Err(AgentError::TaskEnded("configuration")),
     };
     tokio::select! {
         ended = running => ended,
@@ -137,14 +137,14 @@ pub fn check_metadata(config: &Config, advertised: SocketAddr) -> Result<(), Age
 /// An agent with its sockets and its state, ready to run.
 #[derive(Debug)]
 pub struct Agent {
-    configuration: Configuration,
+    configuration: LiveConfig,
     /// The event loop. Boxed because it is large and is moved into its task.
-    core: Box<Core>,
+    event_loop: Box<EventLoop>,
     /// The seed providers, and the RNG for providers created by a later reload.
-    sources: (Vec<Source>, StdRng),
+    pollers: (Vec<ProviderPoller>, StdRng),
     /// The local server's driver, and the server endpoints that the agent announces.
     driver: Option<(Box<dyn Driver>, Endpoints)>,
-    wishes: mpsc::Receiver<Wished>,
+    change_requests: mpsc::Receiver<QueuedChangeRequest>,
     listeners: Vec<http::Listener>,
     streams: tokio::net::TcpListener,
     requests: mpsc::Sender<transport::Request>,
@@ -161,10 +161,10 @@ impl Agent {
     pub async fn bind(config: impl Into<Arc<Config>>) -> Result<Self, AgentError> {
         let config = config.into();
         let token = config.http_token_file.as_deref().map(Token::read).transpose()?;
-        Self::bind_with(Configuration::fixed(config, token)).await
+        Self::bind_with(LiveConfig::fixed(config, token)).await
     }
 
-    async fn bind_with(configuration: Configuration) -> Result<Self, AgentError> {
+    async fn bind_with(configuration: LiveConfig) -> Result<Self, AgentError> {
         let config = configuration.now().config.clone();
         let state = StateDir::open(&config.state_dir)?;
         let listeners = http::bind(&config.http).await?;
@@ -176,7 +176,7 @@ impl Agent {
         let mut rng: StdRng = StdRng::from_rng(&mut system_rng());
         let metadata = settings::metadata(&config, advertised.addr);
         state.migrate(|old| old.migrate(new_key(), &config.cluster, config.role, &metadata.endpoints))?;
-        let Start { node, former, fault } = start_of_life(&state, started)?;
+        let StartupState { node, previous_epoch: former, fault } = load_startup_state(&state, started)?;
         let settings = Settings {
             cluster: config.cluster.clone(),
             timing: settings::timing(&config),
@@ -186,12 +186,13 @@ impl Agent {
             former,
             metadata,
             cached: state.peers(),
-            encryption: keys::at_start(&config, addr, &mut system_rng())?,
+            encryption: keys::load_at_startup(&config, addr, &mut system_rng())?,
             read_record: gossip::Record::read,
             seed: rng.next_u64(),
         };
         let driver = settings::driver(&config, &settings);
-        let founding = settings::founding(&config, &settings, driver.as_ref().map(|(driver, _)| &**driver));
+        let founding =
+            settings::bootstrap_config(&config, &settings, driver.as_ref().map(|(driver, _)| &**driver));
         let gossip = Gossip::new(settings, started.instant)?;
         let me = *gossip.me();
         let founding_rng = StdRng::from_rng(&mut rng);
@@ -204,27 +205,29 @@ impl Agent {
             log_unusable_state(&error);
             machine.handle_fault(error.reason(), started.instant);
         }
-        let sources = asking::sources(&config, &mut rng)?;
-        let about = about(&config, &me, addr, &advertised, started);
-        let (commands, asked) = mpsc::channel(QUEUE);
-        let (requests, requested) = mpsc::channel(QUEUE);
-        let (updates, updated) = mpsc::channel(QUEUE);
-        let reports = sources.iter().map(Source::report).collect();
-        let inputs = Inputs { datagrams, asked, requested, updated };
-        let (key_changes, changed_keys) = mpsc::channel(keys::QUEUE);
-        let (reporter, wishes) = mpsc::channel(talks::QUEUE);
-        let outputs = Outputs { key_changes, reporter };
-        let (core, snapshots) = Core::new(machine, state, inputs, Arc::new(about), reports, outputs, new_key);
+        let sources = asking::create_pollers(&config, &mut rng)?;
+        let about = log_startup(&config, &me, addr, &advertised, started);
+        let (commands, asked) = mpsc::channel(CHANNEL_CAPACITY);
+        let (requests, requested) = mpsc::channel(CHANNEL_CAPACITY);
+        let (updates, updated) = mpsc::channel(CHANNEL_CAPACITY);
+        let reports = sources.iter().map(ProviderPoller::report).collect();
+        let inputs =
+            EventLoopInputs { datagrams, commands: asked, requests: requested, provider_updates: updated };
+        let (key_changes, changed_keys) = mpsc::channel(keys::MAX_QUEUED_CHANGES);
+        let (reporter, wishes) = mpsc::channel(talks::MAX_QUEUED_REQUESTS);
+        let outputs = EventLoopOutputs { key_changes, change_requests: reporter };
+        let (core, snapshots) =
+            EventLoop::new(machine, state, inputs, Arc::new(about), reports, outputs, new_key);
         let mut handle = Handle::new(snapshots, commands);
         handle.server_health = core.server_health();
         handle.versions = core.versions();
         handle.data_loss = core.data_loss();
         Ok(Self {
             configuration,
-            core: Box::new(core),
-            sources: (sources, rng),
+            event_loop: Box::new(core),
+            pollers: (sources, rng),
             driver,
-            wishes,
+            change_requests: wishes,
             listeners,
             streams: tcp,
             requests,
@@ -243,23 +246,24 @@ impl Agent {
     ///
     /// # Errors
     /// Fails if a task exits unexpectedly or panics.
-    pub async fn run(self, stop: impl Future<Output = ()> + Send + 'static) -> Result<Ended, AgentError> {
+    pub async fn run(self, stop: impl Future<Output = ()> + Send + 'static) -> Result<AgentExit, AgentError> {
         let (api_ends, api_stops) = watch::channel(false);
         let mut tasks = JoinSet::new();
-        let keyring = self.core.keyring().cloned();
+        let keyring = self.event_loop.keyring().cloned();
         let config = self.configuration.now().config.clone();
         let followed = config.encrypt_key_file.clone().zip(keyring);
-        let mut core = self.core;
-        let budgets = core.budgets();
+        let mut core = self.event_loop;
+        let quotas = core.quotas();
         tasks.spawn(async move {
             let how = Box::pin(core.run(stop)).await;
-            Task::Core(core, how)
+            FinishedTask::EventLoop(core, how)
         });
-        let (configuration, handle, wishes) = (self.configuration.clone(), self.handle.clone(), self.wishes);
+        let (configuration, handle, requests) =
+            (self.configuration.clone(), self.handle.clone(), self.change_requests);
         let policy = settings::policy(&config);
         let reporter = self
             .driver
-            .map(|driver| Reporter::new(driver, config.cluster.clone(), policy, handle.clone(), wishes));
+            .map(|driver| Reconciler::new(driver, config.cluster.clone(), policy, handle.clone(), requests));
         tasks.spawn(async move {
             let mut api_stops = api_stops;
             let stop = async move {
@@ -267,45 +271,45 @@ impl Agent {
                 api_stops.wait_for(|ended| *ended).await.ok();
             };
             http::serve(self.listeners, handle, configuration, stop).await;
-            Task::Other("API")
+            FinishedTask::Other("API")
         });
         tasks.spawn(async move {
-            transport::accept(self.streams, self.requests, budgets).await;
-            Task::Other("stream")
+            transport::accept(self.streams, self.requests, quotas).await;
+            FinishedTask::Other("stream")
         });
-        let ((sources, rng), handle) = (self.sources, self.handle.clone());
+        let ((sources, rng), handle) = (self.pollers, self.handle.clone());
         tasks.spawn(async move {
-            asking::ask(sources, rng, self.configuration, handle, self.updates).await;
-            Task::Other("retry-join")
+            asking::poll_providers(sources, rng, self.configuration, handle, self.updates).await;
+            FinishedTask::Other("retry-join")
         });
-        let reacting = reactions::follow_all(config.reactions.clone(), self.handle.clone());
+        let reacting = reactions::run_hooks(config.reactions.clone(), self.handle.clone());
         tasks.spawn(async move {
             reacting.await;
-            Task::Other("reactions")
+            FinishedTask::Other("reactions")
         });
         tasks.spawn(monitor_servers(reporter, self.handle.clone()));
         if let Some((path, keyring)) = followed {
             let (handle, changes) = (self.handle.clone(), self.changed_keys);
             tasks.spawn(async move {
-                keys::follow(path, keyring, changes, handle).await;
-                Task::Other("keys")
+                keys::watch_key_file(path, keyring, changes, handle).await;
+                FinishedTask::Other("keys")
             });
         }
         let first = tasks.join_next().await.transpose()?;
         api_ends.send_replace(true);
         let how = match first {
-            Some(Task::Core(core, how)) => {
+            Some(FinishedTask::EventLoop(core, how)) => {
                 // Drop the core only now. Dropping it ends the other tasks, and one of them could appear to have exited
                 // first.
                 drop(core);
                 how
             }
-            Some(Task::Other(task)) => return Err(AgentError::TaskEnded(task)),
+            Some(FinishedTask::Other(task)) => return Err(AgentError::TaskEnded(task)),
             None => return Err(AgentError::TaskEnded("only")),
         };
         // Only the API has work to finish: its in-flight responses, which take at most a second.
         while let Some(task) = tasks.join_next().await.transpose()? {
-            if matches!(task, Task::Other("API")) {
+            if matches!(task, FinishedTask::Other("API")) {
                 break;
             }
         }
@@ -316,60 +320,65 @@ impl Agent {
 }
 
 /// Runs the reporter or, on an agent without a driver, only its check for data loss.
-async fn monitor_servers(reporter: Option<Reporter>, handle: Handle) -> Task {
+async fn monitor_servers(reporter: Option<Reconciler>, handle: Handle) -> FinishedTask {
     match reporter {
         Some(reporter) => reporter.run().await,
         None => data_loss::watch(handle).await.unwrap_or_default(),
     }
-    Task::Other("server")
+    FinishedTask::Other("server")
 }
 
 /// A task that has ended.
-enum Task {
-    Core(Box<Core>, Ended),
+enum FinishedTask {
+    EventLoop(Box<EventLoop>, AgentExit),
     Other(&'static str),
 }
 
 /// The persistent state with which the node starts.
-struct Start {
+struct StartupState {
     node: NodeRecord,
     /// The epoch of the previous start, if one was recorded.
-    former: Option<Epoch>,
+    previous_epoch: Option<Epoch>,
     /// The reason why the stored state is unusable, if it is. The node then does not vote in bootstrap.
     fault: Option<StateError>,
 }
 
 /// Persists a new epoch for this start, before any other node can learn of it. If the stored state is unreadable, it is
 /// left untouched and the node runs under a temporary id.
-fn start_of_life(state: &StateDir, started: Clock) -> Result<Start, StateError> {
+fn load_startup_state(state: &StateDir, started: Clock) -> Result<StartupState, StateError> {
     let unix_ms = started.unix_ms();
     let known = match state.node() {
         Ok(known) => known,
         Err(error) => {
             let passing =
-                NodeRecord { epoch: Epoch::next(None, unix_ms), founding: FoundingRecord::blank(new_key()) };
-            return Ok(Start { node: passing, former: None, fault: Some(error) });
+                NodeRecord { epoch: Epoch::next(None, unix_ms), founding: BootstrapRecord::blank(new_key()) };
+            return Ok(StartupState { node: passing, previous_epoch: None, fault: Some(error) });
         }
     };
     let former = known.as_ref().map(|known| known.epoch);
     let epoch = Epoch::next(former, unix_ms);
-    let place = state.place();
-    let mut founding = known.map(|known| known.founding);
-    if let Some(renewed) = founding.as_ref().filter(|_| place.has_moved()).and_then(|it| it.afresh(new_key()))
-    {
+    let place = state.locations();
+    let mut record = known.map(|known| known.founding);
+    if let Some(renewed) = record.as_ref().filter(|_| place.has_moved()).and_then(|it| it.afresh(new_key())) {
         // Copies of one state directory, for example from a machine image, would otherwise share a node id.
         tracing::info!("the state directory was copied; this is a new node");
-        founding = Some(renewed);
+        record = Some(renewed);
     }
-    let founding = founding.unwrap_or_else(|| FoundingRecord::blank(new_key()));
-    let node = NodeRecord { epoch, founding };
+    let record = record.unwrap_or_else(|| BootstrapRecord::blank(new_key()));
+    let node = NodeRecord { epoch, founding: record };
     state.keep_node(&node)?;
-    state.settle(place);
-    Ok(Start { node, former, fault: None })
+    state.record_location(place);
+    Ok(StartupState { node, previous_epoch: former, fault: None })
 }
 
 /// Logs the startup message and returns the facts that stay fixed for this run.
-fn about(config: &Config, me: &Peer, bound: SocketAddr, advertised: &Advertised, started: Clock) -> About {
+fn log_startup(
+    config: &Config,
+    me: &Peer,
+    bound: SocketAddr,
+    advertised: &Advertised,
+    started: Clock,
+) -> AgentStartupInfo {
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"), node = %me.id, name = %config.node_name, cluster = %config.cluster, epoch = me.epoch().0,
         %bound, advertised = %advertised.addr, because = advertised.because, "started"
@@ -380,7 +389,7 @@ fn about(config: &Config, me: &Peer, bound: SocketAddr, advertised: &Advertised,
             "this host has no address that others could reach: assign one, and the agent will use it within seconds"
         );
     }
-    About {
+    AgentStartupInfo {
         id: me.id,
         epoch: me.epoch(),
         cluster: config.cluster.clone(),

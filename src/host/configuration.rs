@@ -11,11 +11,11 @@ use crate::{
 };
 
 /// Capacity of the queue of change requests. Each is handled within milliseconds.
-const QUEUE: usize = 16;
+const MAX_QUEUED_REQUESTS: usize = 16;
 
 /// A snapshot of the live configuration.
 #[derive(Debug)]
-pub struct InUse {
+pub struct ActiveConfig {
     /// The settings in effect.
     pub config: Arc<Config>,
     /// The API token read from `--http-token-file`.
@@ -28,7 +28,7 @@ pub struct InUse {
 
 /// A requested change to the live configuration.
 #[derive(Debug)]
-pub enum Wanted {
+pub enum ConfigUpdate {
     /// Reload the config file.
     Reading,
     /// Override tags or the log level at run time.
@@ -41,19 +41,19 @@ pub enum Wanted {
 }
 
 /// The result of a change request: the changed settings, or the reason why nothing was changed.
-pub type Answered = Result<Vec<Change>, String>;
+pub type ConfigUpdateResult = Result<Vec<Change>, String>;
 
 /// A configuration change request and its reply channel.
-pub(crate) type Request = (Wanted, oneshot::Sender<Answered>);
+pub(crate) type ConfigUpdateRequest = (ConfigUpdate, oneshot::Sender<ConfigUpdateResult>);
 
 /// A handle for reading the live configuration and requesting changes.
 #[derive(Debug, Clone)]
-pub struct Configuration {
-    in_use: watch::Receiver<Arc<InUse>>,
-    requests: mpsc::Sender<Request>,
+pub struct LiveConfig {
+    active: watch::Receiver<Arc<ActiveConfig>>,
+    requests: mpsc::Sender<ConfigUpdateRequest>,
 }
 
-impl Configuration {
+impl LiveConfig {
     /// Creates a configuration that cannot change, for an agent embedded in another program.
     pub fn fixed(config: Arc<Config>, token: Option<Token>) -> Self {
         Self::new(config, token).0
@@ -63,21 +63,21 @@ impl Configuration {
     pub(crate) fn new(
         config: Arc<Config>,
         token: Option<Token>,
-    ) -> (Self, watch::Sender<Arc<InUse>>, mpsc::Receiver<Request>) {
+    ) -> (Self, watch::Sender<Arc<ActiveConfig>>, mpsc::Receiver<ConfigUpdateRequest>) {
         let (changes, in_use) =
-            watch::channel(Arc::new(InUse { config, token, waiting: Vec::new(), readings: 1 }));
-        let (requests, requested) = mpsc::channel(QUEUE);
-        (Self { in_use, requests }, changes, requested)
+            watch::channel(Arc::new(ActiveConfig { config, token, waiting: Vec::new(), readings: 1 }));
+        let (requests, requested) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        (Self { active: in_use, requests }, changes, requested)
     }
 
     /// Returns the current configuration.
-    pub fn now(&self) -> Arc<InUse> {
-        self.in_use.borrow().clone()
+    pub fn now(&self) -> Arc<ActiveConfig> {
+        self.active.borrow().clone()
     }
 
     /// Waits until the configuration has been loaded more than `readings` times.
-    pub(crate) async fn read_after(&mut self, readings: u64) {
-        if self.in_use.wait_for(|now| now.readings > readings).await.is_err() {
+    pub(crate) async fn wait_for_reload(&mut self, readings: u64) {
+        if self.active.wait_for(|now| now.readings > readings).await.is_err() {
             std::future::pending().await
         }
     }
@@ -86,7 +86,7 @@ impl Configuration {
     ///
     /// # Errors
     /// Returns the reason why the configuration was left unchanged.
-    pub async fn change(&self, wanted: Wanted) -> Answered {
+    pub async fn change(&self, wanted: ConfigUpdate) -> ConfigUpdateResult {
         let embedded =
             |_| "this agent runs inside another program: change its configuration there".to_owned();
         let (reply, answer) = oneshot::channel();

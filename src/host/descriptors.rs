@@ -10,12 +10,12 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::io::{Interest, unix::AsyncFd};
 
 /// The file descriptor limit to request: more than all of the agent's queues and connections need together.
-const ENOUGH: u64 = 16_384;
+const TARGET_LIMIT: u64 = 16_384;
 
-/// Raises the soft limit to [`ENOUGH`], or to the hard limit if that is lower. Not for use in an embedded agent.
+/// Raises the soft limit to [`TARGET_LIMIT`], or to the hard limit if that is lower. Not for use in an embedded agent.
 pub(crate) fn raise() {
     let mut limit = getrlimit(Resource::Nofile);
-    let wanted = limit.maximum.unwrap_or(ENOUGH).min(ENOUGH);
+    let wanted = limit.maximum.unwrap_or(TARGET_LIMIT).min(TARGET_LIMIT);
     if limit.current.is_some_and(|current| current < wanted) {
         limit.current = Some(wanted);
         if let Err(error) = setrlimit(Resource::Nofile, limit) {
@@ -25,8 +25,8 @@ pub(crate) fn raise() {
 }
 
 /// Returns the current soft limit on file descriptors.
-pub(crate) fn allowed() -> u64 {
-    getrlimit(Resource::Nofile).current.unwrap_or(ENOUGH)
+pub(crate) fn soft_limit() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(TARGET_LIMIT)
 }
 
 /// Registers a file descriptor with the runtime, for read readiness only.
@@ -34,6 +34,6 @@ pub(crate) fn allowed() -> u64 {
     deprecated,
     reason = "deprecated because a caller may close the descriptor early; here `owner` is kept, and it stays open"
 )]
-pub(crate) fn watch<F: AsRawFd + Into<OwnedFd>>(owner: F) -> io::Result<AsyncFd<F>> {
+pub(crate) fn register_readable<F: AsRawFd + Into<OwnedFd>>(owner: F) -> io::Result<AsyncFd<F>> {
     AsyncFd::with_interest(owner, Interest::READABLE)
 }

@@ -20,18 +20,18 @@ pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     // The file may not exist yet.
     let old = fs::symlink_metadata(path).ok();
     let owners = old.map(|old| (old.uid(), old.gid()));
-    replace_in(&System { mode, owners }, path, bytes)
+    replace_in(&RealFileOps { mode, owners }, path, bytes)
 }
 
 /// Returns the temporary file name used to replace `path`. The name is deliberately unusual, so that it never
 /// overwrites an operator's own file such as `keys.new` or `keys~`.
-pub(crate) fn beside(path: &Path) -> PathBuf {
+pub(crate) fn temporary_path(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     path.with_file_name(format!(".{}.chronik-agent", name.trim_start_matches('.')))
 }
 
 /// The file system operations needed for an atomic replacement, abstracted so that tests can crash between any two.
-trait Files {
+trait AtomicFileOps {
     /// A file being written.
     type File;
     /// Creates an empty file, truncating any existing file at `path`.
@@ -45,14 +45,14 @@ trait Files {
 }
 
 /// The real file system.
-struct System {
+struct RealFileOps {
     /// Mode of new files.
     mode: u32,
     /// The user and group ids to give new files.
     owners: Option<(u32, u32)>,
 }
 
-impl Files for System {
+impl AtomicFileOps for RealFileOps {
     type File = File;
 
     fn create(&self, path: &Path) -> io::Result<File> {
@@ -87,8 +87,8 @@ impl Files for System {
     }
 }
 
-fn replace_in(files: &impl Files, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = beside(path);
+fn replace_in(files: &impl AtomicFileOps, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let temporary = temporary_path(path);
     let mut file = files.create(&temporary)?;
     files.write(&mut file, bytes)?;
     files.sync(&file)?;
@@ -109,13 +109,13 @@ mod tests {
 
     /// A change to a directory entry.
     #[derive(Clone)]
-    enum Naming {
+    enum DirEntryChange {
         Create(PathBuf, usize),
         Rename(PathBuf, PathBuf),
     }
 
     #[derive(Clone)]
-    struct Content {
+    struct SimulatedFile {
         bytes: Vec<u8>,
         synced: bool,
     }
@@ -123,16 +123,16 @@ mod tests {
     /// A simulated disk on which synced data survives a power failure. Of unsynced data, it may keep any prefix of the
     /// directory changes, and for each file any prefix of its content or the same number of zeros.
     #[derive(Default)]
-    struct Disk {
-        contents: RefCell<Vec<Content>>,
+    struct CrashableDisk {
+        contents: RefCell<Vec<SimulatedFile>>,
         durable: RefCell<BTreeMap<PathBuf, usize>>,
-        namings: RefCell<Vec<Naming>>,
+        unsynced_entries: RefCell<Vec<DirEntryChange>>,
         steps_left: Cell<usize>,
         /// True to skip syncing files, which shows that the test detects that bug.
-        forgetful: bool,
+        skips_sync: bool,
     }
 
-    impl Disk {
+    impl CrashableDisk {
         /// Counts one operation, or fails if the simulated power failure happens before it.
         fn step(&self) -> io::Result<()> {
             let left = self.steps_left.get().checked_sub(1);
@@ -141,19 +141,19 @@ mod tests {
         }
 
         /// Returns every content that `path` could have after a power failure at this point.
-        fn found(&self, path: &Path) -> BTreeSet<Option<Vec<u8>>> {
+        fn possible_contents(&self, path: &Path) -> BTreeSet<Option<Vec<u8>>> {
             let mut names = self.durable.borrow().clone();
-            let mut found = self.readings(names.get(path));
-            for naming in self.namings.borrow().iter() {
+            let mut found = self.possible_file_contents(names.get(path));
+            for naming in self.unsynced_entries.borrow().iter() {
                 apply(naming, &mut names);
-                found.extend(self.readings(names.get(path)));
+                found.extend(self.possible_file_contents(names.get(path)));
             }
             found
         }
 
-        fn readings(&self, file: Option<&usize>) -> BTreeSet<Option<Vec<u8>>> {
+        fn possible_file_contents(&self, file: Option<&usize>) -> BTreeSet<Option<Vec<u8>>> {
             let Some(file) = file else { return [None].into() };
-            let Content { bytes, synced } = self.contents.borrow()[*file].clone();
+            let SimulatedFile { bytes, synced } = self.contents.borrow()[*file].clone();
             if synced {
                 return [Some(bytes)].into();
             }
@@ -162,52 +162,52 @@ mod tests {
         }
     }
 
-    fn apply(naming: &Naming, names: &mut BTreeMap<PathBuf, usize>) {
+    fn apply(naming: &DirEntryChange, names: &mut BTreeMap<PathBuf, usize>) {
         match naming {
-            Naming::Create(path, file) => {
+            DirEntryChange::Create(path, file) => {
                 names.insert(path.clone(), *file);
             }
-            Naming::Rename(from, to) => {
+            DirEntryChange::Rename(from, to) => {
                 let file = names.remove(from).unwrap();
                 names.insert(to.clone(), file);
             }
         }
     }
 
-    impl Files for Disk {
+    impl AtomicFileOps for CrashableDisk {
         type File = usize;
 
         fn create(&self, path: &Path) -> io::Result<usize> {
             self.step()?;
             let mut contents = self.contents.borrow_mut();
-            contents.push(Content { bytes: Vec::new(), synced: false });
+            contents.push(SimulatedFile { bytes: Vec::new(), synced: false });
             let file = contents.len() - 1;
-            self.namings.borrow_mut().push(Naming::Create(path.to_owned(), file));
+            self.unsynced_entries.borrow_mut().push(DirEntryChange::Create(path.to_owned(), file));
             Ok(file)
         }
 
         fn write(&self, file: &mut usize, bytes: &[u8]) -> io::Result<()> {
             self.step()?;
-            self.contents.borrow_mut()[*file] = Content { bytes: bytes.to_vec(), synced: false };
+            self.contents.borrow_mut()[*file] = SimulatedFile { bytes: bytes.to_vec(), synced: false };
             Ok(())
         }
 
         fn sync(&self, file: &usize) -> io::Result<()> {
             self.step()?;
-            self.contents.borrow_mut()[*file].synced = !self.forgetful;
+            self.contents.borrow_mut()[*file].synced = !self.skips_sync;
             Ok(())
         }
 
         fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
             self.step()?;
-            self.namings.borrow_mut().push(Naming::Rename(from.to_owned(), to.to_owned()));
+            self.unsynced_entries.borrow_mut().push(DirEntryChange::Rename(from.to_owned(), to.to_owned()));
             Ok(())
         }
 
         fn sync_dir(&self, _: &Path) -> io::Result<()> {
             self.step()?;
             let mut durable = self.durable.borrow_mut();
-            self.namings.borrow_mut().drain(..).for_each(|naming| apply(&naming, &mut durable));
+            self.unsynced_entries.borrow_mut().drain(..).for_each(|naming| apply(&naming, &mut durable));
             Ok(())
         }
     }
@@ -216,21 +216,21 @@ mod tests {
 
     /// Simulates a power failure after `steps` operations of a second write. Returns every content that the file could
     /// have, and whether that write reported success.
-    fn after(steps: usize, forgetful: bool) -> (BTreeSet<Option<Vec<u8>>>, bool) {
-        let disk = Disk { forgetful, ..Disk::default() };
+    fn crash_after(steps: usize, forgetful: bool) -> (BTreeSet<Option<Vec<u8>>>, bool) {
+        let disk = CrashableDisk { skips_sync: forgetful, ..CrashableDisk::default() };
         let path = Path::new("/state/node.json");
         disk.steps_left.set(STEPS);
         replace_in(&disk, path, b"the old one").unwrap();
         disk.steps_left.set(steps);
         let done = replace_in(&disk, path, b"the new one").is_ok();
-        (disk.found(path), done)
+        (disk.possible_contents(path), done)
     }
 
     #[test]
-    fn after_a_crash_at_any_step_the_old_or_the_new_file_is_there_whole() {
+    fn crash_at_any_step_leaves_old_or_new_file_intact() {
         let (old, new) = (Some(b"the old one".to_vec()), Some(b"the new one".to_vec()));
         for steps in 0..=STEPS {
-            let (found, done) = after(steps, false);
+            let (found, done) = crash_after(steps, false);
             let expected: BTreeSet<_> = match steps {
                 0..=3 => [old.clone()].into(),
                 4 => [old.clone(), new.clone()].into(),
@@ -241,13 +241,13 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_not_synced_would_be_found_torn() {
-        let (found, _) = after(4, true);
+    fn skipping_sync_is_detected_as_torn_file() {
+        let (found, _) = crash_after(4, true);
         assert!(found.contains(&Some(b"the new".to_vec())), "this test could not fail");
     }
 
     #[test]
-    fn a_file_is_replaced_by_one_of_the_given_mode_whatever_was_left_behind() {
+    fn replacement_has_requested_mode_despite_leftover_temp_file() {
         let dir = std::env::temp_dir().join(format!("chronik-agent-durable-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         let (path, left) = (dir.join("secret"), dir.join(".secret.chronik-agent"));

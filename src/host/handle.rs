@@ -11,25 +11,25 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
     bootstrap::{
-        ClusterId, DataLoss, Decision, EstablishedReport, ForgetRefused, Gone, OverrideRefused,
+        ClusterId, DataLoss, Decision, EstablishedReport, ForgetRefused, GoneTarget, OverrideRefused,
         ReportRefused, ResetRefused, ResolveRefused, ServerId, ServerReport, VouchRefused,
     },
     node::{NodeId, PersonName},
-    servers::{Seen, ServerHealth},
-    snapshot::{LostVoters, Snapshot, Versions},
+    servers::{PolledServerStatus, ServerHealth},
+    snapshot::{LostVoters, MemberVersions, Snapshot},
     wire::{KeyChange, Keyring, MemberKeys},
 };
 
 pub use self::{
     configuring::ConfigureCommand,
-    council::CouncilCommand,
-    not_done::{NotDone, Stopped, Unwritten},
+    council::MembershipRpcCommand,
+    not_done::{HandleError, Stopped, Unwritten},
 };
 
 pub use crate::compat::handle::*;
 
 /// The reply channel for a command that must be persisted. `R` is the error type if the command is rejected.
-pub type Reply<T, R = Infallible> = oneshot::Sender<Result<T, NotDone<R>>>;
+pub type Reply<T, R = Infallible> = oneshot::Sender<Result<T, HandleError<R>>>;
 
 /// A request to the agent's event loop.
 #[derive(Debug)]
@@ -70,14 +70,14 @@ pub enum Command {
     /// Record the driver's latest observation of the local server.
     See {
         /// The server's state, as published in snapshots.
-        seen: Box<Seen>,
+        seen: Box<PolledServerStatus>,
         /// True if the server failed several polls in a row, or is in the wrong cluster.
         is_silent: bool,
         /// The server's own voter list, if it keeps differing from the one that the agent has accepted.
         list: Option<EstablishedReport>,
     },
     /// A request about the membership of the server's cluster.
-    Council(CouncilCommand),
+    Council(MembershipRpcCommand),
     /// A request caused by a configuration change.
     Configure(ConfigureCommand),
     /// An operator directive to keep or retire one of the clusters that have this cluster name.
@@ -85,7 +85,7 @@ pub enum Command {
         /// The id of the cluster to keep or retire.
         cluster_id: ClusterId,
         /// The operator's choice: keep or retire.
-        verdict: Verdict,
+        verdict: ClusterResolution,
         /// The operator's name, if given.
         by: Option<PersonName>,
         /// The reply, sent once the directive is persisted or rejected.
@@ -94,7 +94,7 @@ pub enum Command {
     /// An operator directive that declares a node or address permanently gone.
     Vouch {
         /// The node or address that is gone.
-        gone: Gone,
+        gone: GoneTarget,
         /// The operator's name, if given.
         by: Option<PersonName>,
         /// The reply, sent once the directive is persisted or rejected.
@@ -161,7 +161,7 @@ pub enum Command {
 
 /// An operator's choice to keep or retire a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ClusterResolution {
     /// Keep this cluster, and retire all others with the same name.
     Keep,
     /// Retire this cluster.
@@ -185,7 +185,7 @@ pub struct Handle {
     /// The local server's health, updated before each [`Command::See`].
     pub(crate) server_health: watch::Sender<ServerHealth>,
     /// The members' agent versions, updated before each snapshot in which the membership changed.
-    pub(crate) versions: watch::Sender<Arc<Versions>>,
+    pub(crate) versions: watch::Sender<Arc<MemberVersions>>,
     pub(crate) data_loss: watch::Sender<LostVoters>,
 }
 
@@ -225,7 +225,7 @@ impl Handle {
     ///
     /// # Errors
     /// Fails if the agent stops first, or if the disk write fails.
-    pub async fn decision(&self) -> Result<Decision, NotDone<Infallible>> {
+    pub async fn decision(&self) -> Result<Decision, HandleError<Infallible>> {
         let waits = |decision: &Decision| matches!(decision, Decision::Wait { .. });
         loop {
             let decided = self.wait_for(|snapshot| !waits(&snapshot.founding.decision)).await?;
@@ -245,7 +245,7 @@ impl Handle {
     /// # Errors
     /// `Stopped` if the agent has stopped.
     pub async fn join(&self, addrs: Vec<SocketAddr>) -> Result<Vec<JoinOutcome>, Stopped> {
-        self.ask(|reply| Command::Join { addrs, reply }).await
+        self.send_command(|reply| Command::Join { addrs, reply }).await
     }
 
     /// Submits the local server's status report, which also serves as its heartbeat.
@@ -255,31 +255,36 @@ impl Handle {
     /// reports a `fault`.
     pub async fn attest(&self, report: ServerReport) -> Result<(), Stopped> {
         // The report is repeated every few seconds, so one failed write does not lose it.
-        self.ask(|reply| Command::Attest { report, reply }).await.map(|_: Result<(), NotDone<Infallible>>| ())
+        self.send_command(|reply| Command::Attest { report, reply })
+            .await
+            .map(|_: Result<(), HandleError<Infallible>>| ())
     }
 
     /// Returns the current decision, and records that it was given to the local server (under `server_id`, if set).
     ///
     /// # Errors
     /// Fails if the agent has stopped or the disk write fails. The decision must then not be passed to the server.
-    pub async fn ask_decision(&self, server_id: Option<ServerId>) -> Result<Decision, NotDone<Infallible>> {
-        self.ask(|reply| Command::Ask { server_id, reply }).await?
+    pub async fn ask_decision(
+        &self,
+        server_id: Option<ServerId>,
+    ) -> Result<Decision, HandleError<Infallible>> {
+        self.send_command(|reply| Command::Ask { server_id, reply }).await?
     }
 
     /// Records that the local server is about to start, and returns the decision under which it starts.
     ///
     /// # Errors
     /// Fails if the agent has stopped or the disk write fails. The server must then not be started.
-    pub async fn begin(&self, report: ServerReport) -> Result<Decision, NotDone<Infallible>> {
-        self.ask(|reply| Command::Begin { report, reply }).await?
+    pub async fn begin(&self, report: ServerReport) -> Result<Decision, HandleError<Infallible>> {
+        self.send_command(|reply| Command::Begin { report, reply }).await?
     }
 
     /// Withdraws the local server's earlier report about its cluster.
     ///
     /// # Errors
     /// Fails if the agent has stopped or the disk write fails.
-    pub async fn retract(&self) -> Result<(), NotDone<Infallible>> {
-        self.ask(|reply| Command::Retract { reply }).await?
+    pub async fn retract(&self) -> Result<(), HandleError<Infallible>> {
+        self.send_command(|reply| Command::Retract { reply }).await?
     }
 
     /// Submits the driver's latest observation of the local server.
@@ -288,7 +293,7 @@ impl Handle {
     /// `Stopped` if the agent has stopped.
     pub async fn see(
         &self,
-        seen: Seen,
+        seen: PolledServerStatus,
         is_silent: bool,
         list: Option<EstablishedReport>,
     ) -> Result<(), Stopped> {
@@ -303,18 +308,22 @@ impl Handle {
     pub async fn resolve(
         &self,
         cluster_id: ClusterId,
-        verdict: Verdict,
+        verdict: ClusterResolution,
         by: Option<PersonName>,
-    ) -> Result<(), NotDone<ResolveRefused>> {
-        self.ask(|reply| Command::Resolve { cluster_id, verdict, by, reply }).await?
+    ) -> Result<(), HandleError<ResolveRefused>> {
+        self.send_command(|reply| Command::Resolve { cluster_id, verdict, by, reply }).await?
     }
 
     /// Declares a node or address permanently gone, so that it no longer counts in bootstrap.
     ///
     /// # Errors
     /// Fails if the agent has stopped, the node is alive or is not counted anyway, or the disk write fails.
-    pub async fn vouch(&self, gone: Gone, by: Option<PersonName>) -> Result<(), NotDone<VouchRefused>> {
-        self.ask(|reply| Command::Vouch { gone, by, reply }).await?
+    pub async fn vouch(
+        &self,
+        gone: GoneTarget,
+        by: Option<PersonName>,
+    ) -> Result<(), HandleError<VouchRefused>> {
+        self.send_command(|reply| Command::Vouch { gone, by, reply }).await?
     }
 
     /// Removes a failed or departed member from every node's member list, until it proves to be alive again. Returns
@@ -322,24 +331,29 @@ impl Handle {
     ///
     /// # Errors
     /// Fails if the agent has stopped, the member is alive or unknown, or the disk write fails.
-    pub async fn forget(&self, id: NodeId, by: Option<PersonName>) -> Result<bool, NotDone<ForgetRefused>> {
-        self.ask(|reply| Command::Forget { id, by, reply }).await?
+    pub async fn forget(
+        &self,
+        id: NodeId,
+        by: Option<PersonName>,
+    ) -> Result<bool, HandleError<ForgetRefused>> {
+        self.send_command(|reply| Command::Forget { id, by, reply }).await?
     }
 
     /// Reports that the local server's cluster exists, and who its voters are.
     ///
     /// # Errors
     /// Fails if the agent has stopped, the report contradicts known state, or the disk write fails (then retry).
-    pub async fn establish(&self, report: EstablishedReport) -> Result<(), NotDone<ReportRefused>> {
-        self.ask(|reply| Command::Establish { report, reply }).await?
+    pub async fn establish(&self, report: EstablishedReport) -> Result<(), HandleError<ReportRefused>> {
+        self.send_command(|reply| Command::Establish { report, reply }).await?
     }
 
     /// Declares the local server the only voter from now on, so that it recovers as a single-server cluster.
     ///
     /// # Errors
     /// Fails if the agent has stopped, this node has no authority over the voter list, or the disk write fails.
-    pub async fn recover(&self, cluster_id: ClusterId) -> Result<(), NotDone<ReportRefused>> {
-        self.ask(|reply| Command::Council(CouncilCommand::Recover { cluster_id, reply })).await?
+    pub async fn recover(&self, cluster_id: ClusterId) -> Result<(), HandleError<ReportRefused>> {
+        self.send_command(|reply| Command::Council(MembershipRpcCommand::Recover { cluster_id, reply }))
+            .await?
     }
 
     /// Forces a bootstrap with exactly these founders, overriding the known state. Returns the new cluster's id.
@@ -351,8 +365,8 @@ impl Handle {
         founders: BTreeSet<NodeId>,
         data_loss: DataLoss,
         by: Option<PersonName>,
-    ) -> Result<ClusterId, NotDone<OverrideRefused>> {
-        self.ask(|reply| Command::Override { founders, data_loss, by, reply }).await?
+    ) -> Result<ClusterId, HandleError<OverrideRefused>> {
+        self.send_command(|reply| Command::Override { founders, data_loss, by, reply }).await?
     }
 
     /// Makes this node forget its cluster and restart as a new node. Returns the new node id.
@@ -363,8 +377,8 @@ impl Handle {
         &self,
         data_loss: DataLoss,
         by: Option<PersonName>,
-    ) -> Result<NodeId, NotDone<ResetRefused>> {
-        self.ask(|reply| Command::Reset { data_loss, by, reply }).await?
+    ) -> Result<NodeId, HandleError<ResetRefused>> {
+        self.send_command(|reply| Command::Reset { data_loss, by, reply }).await?
     }
 
     /// Replaces the gossip keyring, or records why it could not be loaded. Does nothing if the agent was started
@@ -373,7 +387,7 @@ impl Handle {
     /// # Errors
     /// `Stopped` if the agent has stopped.
     pub async fn set_keyring(&self, keyring: Result<Keyring, String>) -> Result<(), Stopped> {
-        self.ask(|reply| Command::SetKeyring { keyring, reply }).await
+        self.send_command(|reply| Command::SetKeyring { keyring, reply }).await
     }
 
     /// Queries every member's keyring, after asking it to apply `change`. Members apply the change asynchronously, so
@@ -382,11 +396,11 @@ impl Handle {
     /// # Errors
     /// `Stopped` if the agent has stopped.
     pub async fn keys(&self, change: Option<KeyChange>) -> Result<Option<Vec<MemberKeys>>, Stopped> {
-        self.ask(|reply| Command::Keys { change, reply }).await
+        self.send_command(|reply| Command::Keys { change, reply }).await
     }
 
     /// Leaves the cluster at the current address, in order to rejoin at a new one.
-    pub(crate) async fn move_away(&self) {
+    pub(crate) async fn leave_to_move(&self) {
         // If the agent has already stopped, there is nothing to move.
         self.commands.send(Command::Move).await.ok();
     }
@@ -396,10 +410,13 @@ impl Handle {
     /// # Errors
     /// `Stopped` if the agent has already stopped.
     pub async fn leave(&self) -> Result<(), Stopped> {
-        self.ask(|reply| Command::Leave { reply }).await
+        self.send_command(|reply| Command::Leave { reply }).await
     }
 
-    async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Result<T, Stopped> {
+    async fn send_command<T>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<T>) -> Command,
+    ) -> Result<T, Stopped> {
         let (reply, answer) = oneshot::channel();
         self.commands.send(command(reply)).await.map_err(|_| Stopped)?;
         answer.await.map_err(|_| Stopped)

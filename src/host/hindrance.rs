@@ -5,15 +5,15 @@ use std::{io, net::SocketAddr};
 
 use rustix::io::Errno;
 
-use crate::budget::Seldom;
+use crate::budget::LogThrottle;
 
 /// A rate-limited logger for send errors caused by this host.
 #[derive(Debug, Default)]
-pub(crate) struct Hindrances(Seldom);
+pub(crate) struct SendErrorLog(LogThrottle);
 
-impl Hindrances {
+impl SendErrorLog {
     /// Logs a send error if this host is the cause, at most once a minute.
-    pub(crate) fn note(&self, to: SocketAddr, error: &io::Error) {
+    pub(crate) fn record(&self, to: SocketAddr, error: &io::Error) {
         if let Some(remedy) = Errno::from_io_error(error).and_then(remedy)
             && self.0.is_due()
         {
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_fault_of_this_host_has_a_remedy_here() {
+    fn only_local_errors_have_a_troubleshooting_hint() {
         let has_remedy = |error: Errno| remedy(error).is_some();
         assert!([Errno::PERM, Errno::ADDRNOTAVAIL, Errno::INVAL, Errno::NOBUFS].into_iter().all(has_remedy));
         assert!(![Errno::CONNREFUSED, Errno::HOSTUNREACH, Errno::TIMEDOUT].into_iter().any(has_remedy));

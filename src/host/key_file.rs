@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 
 use super::{
     durable,
-    private_file::{self, Fault, MOUNTED, Owner},
+    private_file::{self, AllowedOwner, KUBERNETES_MODE_HINT, PrivateFileError},
 };
 use crate::wire::{KeyError, Keyring};
 
@@ -29,7 +29,7 @@ pub enum KeyFileError {
     },
     /// Other users can read or modify the file.
     #[error(
-        "--encrypt-key-file {0}: others can read or change it (mode {mode:04o}): chmod 600 {0}; {MOUNTED}",
+        "--encrypt-key-file {0}: others can read or change it (mode {mode:04o}): chmod 600 {0}; {KUBERNETES_MODE_HINT}",
         path.display()
     )]
     Open {
@@ -89,10 +89,12 @@ pub fn version(path: &Path) -> Option<Version> {
 /// Fails if the file is unreadable, not private or invalid. The error names the file and a fix.
 pub fn read(path: &Path) -> Result<Keyring, KeyFileError> {
     let failed = |error| KeyFileError::Io { path: path.to_owned(), error };
-    let bytes = private_file::read(path, Owner::OursOrRoot).map_err(|fault| match fault {
-        Fault::Io(error) => failed(error),
-        Fault::Open { mode } => KeyFileError::Open { path: path.to_owned(), mode },
-        Fault::Foreign { owner, user } => KeyFileError::Owner { path: path.to_owned(), owner, user },
+    let bytes = private_file::read(path, AllowedOwner::CurrentUserOrRoot).map_err(|fault| match fault {
+        PrivateFileError::Io(error) => failed(error),
+        PrivateFileError::TooPermissive { mode } => KeyFileError::Open { path: path.to_owned(), mode },
+        PrivateFileError::WrongOwner { owner, user } => {
+            KeyFileError::Owner { path: path.to_owned(), owner, user }
+        }
     })?;
     let text = Zeroizing::new(text::decode_commented(&bytes).map_err(failed)?);
     Keyring::parse(&text).map_err(|error| KeyFileError::Keys { path: path.to_owned(), error })
@@ -129,7 +131,7 @@ mod tests {
     use crate::wire::Key;
 
     #[test]
-    fn a_replaced_file_keeps_its_comments_and_leaves_the_files_beside_it_alone() {
+    fn write_keeps_comments_and_leaves_sibling_files_untouched() {
         let dir = std::env::temp_dir().join(format!("chronik-agent-keys-beside-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         let path = dir.join("keys");
@@ -146,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_read_only_where_nobody_else_can_and_written_as_private() {
+    fn read_requires_private_mode_and_write_preserves_it() {
         let dir = std::env::temp_dir().join(format!("chronik-agent-keys-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         let path = dir.join("keys");
@@ -156,7 +158,10 @@ mod tests {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             let error = read(&path).unwrap_err().to_string();
             assert!(
-                error.ends_with(&format!("(mode {mode:04o}): chmod 600 {}; {MOUNTED}", path.display())),
+                error.ends_with(&format!(
+                    "(mode {mode:04o}): chmod 600 {}; {KUBERNETES_MODE_HINT}",
+                    path.display()
+                )),
                 "{error}"
             );
         }

@@ -21,19 +21,19 @@ use tracing_subscriber::fmt::MakeWriter;
 use crate::shown::shown;
 
 /// Memory overhead of a queued line, in bytes.
-const BESIDE: usize = 64;
+const LINE_OVERHEAD: usize = 64;
 /// Maximum size of the log queue in bytes: minutes of heavy logging, yet little memory for a server host.
-const BYTES: usize = 1 << 20;
+const MAX_QUEUED_BYTES: usize = 1 << 20;
 /// Timeout for flushing queued lines at exit. Any working disk is faster.
-const LAST_LINES_WITHIN: Duration = Duration::from_millis(500);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Process-wide counts of log lines per level, from error to trace.
-static LINES: [AtomicU64; 5] = [const { AtomicU64::new(0) }; 5];
+static LINE_COUNTS: [AtomicU64; 5] = [const { AtomicU64::new(0) }; 5];
 
 /// Returns the number of lines that this process has logged at each level.
 pub(crate) fn lines() -> impl Iterator<Item = (Level, u64)> {
     let levels = [Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG, Level::TRACE];
-    levels.into_iter().zip(&LINES).map(|(level, lines)| (level, lines.load(Ordering::Relaxed)))
+    levels.into_iter().zip(&LINE_COUNTS).map(|(level, lines)| (level, lines.load(Ordering::Relaxed)))
 }
 
 /// A non-blocking writer of log lines to standard error.
@@ -44,9 +44,9 @@ pub struct Log(Arc<Queue>);
 struct Queue {
     lines: Sender<Entry>,
     /// Bytes in the queue.
-    waiting: Arc<AtomicUsize>,
+    queued_bytes: Arc<AtomicUsize>,
     /// Number of lines dropped since the last successful write.
-    lost: Arc<AtomicU64>,
+    dropped: Arc<AtomicU64>,
     /// True for a colour terminal, where control characters must be left unescaped.
     has_colours: bool,
     /// True for the systemd journal, which reads each line's priority from a prefix (sd-daemon(3)).
@@ -63,14 +63,18 @@ enum Entry {
 impl Log {
     /// Creates a log on standard error. Fails if the writer thread cannot be spawned.
     fn on_standard_error(has_colours: bool, has_priorities: bool) -> io::Result<Self> {
-        Self::on(io::stderr(), has_colours, has_priorities)
+        Self::with_sink(io::stderr(), has_colours, has_priorities)
     }
 
-    fn on(sink: impl Write + Send + 'static, has_colours: bool, has_priorities: bool) -> io::Result<Self> {
+    fn with_sink(
+        sink: impl Write + Send + 'static,
+        has_colours: bool,
+        has_priorities: bool,
+    ) -> io::Result<Self> {
         let (lines, entries) = channel();
         let (waiting, lost) = Default::default();
-        let queue = Queue { lines, waiting, lost, has_colours, has_priorities };
-        let (waiting, lost) = (queue.waiting.clone(), queue.lost.clone());
+        let queue = Queue { lines, queued_bytes: waiting, dropped: lost, has_colours, has_priorities };
+        let (waiting, lost) = (queue.queued_bytes.clone(), queue.dropped.clone());
         thread::Builder::new()
             .name("log".to_owned())
             .spawn(move || write_lines(sink, &entries, &waiting, &lost))?;
@@ -81,17 +85,18 @@ impl Log {
     pub fn flush(&self) {
         let (written, wait) = sync_channel(1);
         if self.0.lines.send(Entry::Flush(written)).is_ok() {
-            wait.recv_timeout(LAST_LINES_WITHIN).ok();
+            wait.recv_timeout(FLUSH_TIMEOUT).ok();
         }
     }
 
-    fn put(&self, line: Vec<u8>) {
-        let room = line.len() + BESIDE;
-        let has_room = self.0.waiting.fetch_add(room, Ordering::Relaxed) + room <= BYTES;
+    fn enqueue(&self, line: Vec<u8>) {
+        let capacity = line.len() + LINE_OVERHEAD;
+        let has_room =
+            self.0.queued_bytes.fetch_add(capacity, Ordering::Relaxed) + capacity <= MAX_QUEUED_BYTES;
         let is_sent = has_room && self.0.lines.send(Entry::Line(line)).is_ok();
         if !is_sent {
-            self.0.waiting.fetch_sub(room, Ordering::Relaxed);
-            self.0.lost.fetch_add(1, Ordering::Relaxed);
+            self.0.queued_bytes.fetch_sub(capacity, Ordering::Relaxed);
+            self.0.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -100,9 +105,9 @@ fn write_lines(mut sink: impl Write, entries: &Receiver<Entry>, waiting: &Atomic
     while let Ok(entry) = entries.recv() {
         match entry {
             Entry::Line(line) => {
-                waiting.fetch_sub(line.len() + BESIDE, Ordering::Relaxed);
+                waiting.fetch_sub(line.len() + LINE_OVERHEAD, Ordering::Relaxed);
                 let missing = lost.swap(0, Ordering::Relaxed);
-                let before = if missing > 0 { told(missing) } else { String::new() };
+                let before = if missing > 0 { dropped_lines_warning(missing) } else { String::new() };
                 // A failed write may leave a partial line, and there is nowhere to report the error.
                 if sink.write_all(before.as_bytes()).and_then(|()| sink.write_all(&line)).is_err() {
                     lost.fetch_add(missing + 1, Ordering::Relaxed);
@@ -117,7 +122,7 @@ fn write_lines(mut sink: impl Write, entries: &Receiver<Entry>, waiting: &Atomic
 }
 
 /// Returns a warning about dropped lines. It is JSON, which is readable in either log format.
-fn told(lost: u64) -> String {
+fn dropped_lines_warning(lost: u64) -> String {
     format!("{{\"level\":\"WARN\",\"message\":\"{lost} log lines were lost: they could not be written\"}}\n")
 }
 
@@ -148,7 +153,7 @@ impl Drop for Line {
         let text = text.strip_suffix('\n').unwrap_or(&text);
         let line = if self.log.0.has_colours { text.replace(['\n', '\r'], " ").into() } else { shown(text) };
         let line = format!("{}{}\n", self.priority, line.trim_start());
-        self.log.put(line.into_bytes());
+        self.log.enqueue(line.into_bytes());
     }
 }
 
@@ -167,7 +172,7 @@ impl<'a> MakeWriter<'a> for Log {
             Level::DEBUG => (3, "<7>"),
             Level::TRACE => (4, "<7>"),
         };
-        LINES[number].fetch_add(1, Ordering::Relaxed);
+        LINE_COUNTS[number].fetch_add(1, Ordering::Relaxed);
         let priority = if self.0.has_priorities { priority } else { "" };
         Line { log: self.clone(), priority, bytes: Vec::new() }
     }
@@ -178,9 +183,9 @@ mod tests {
     use super::*;
 
     /// A sink that passes each write to the test, and blocks until the test receives it.
-    struct Slow(SyncSender<String>);
+    struct BlockingSink(SyncSender<String>);
 
-    impl Write for Slow {
+    impl Write for BlockingSink {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             let text = String::from_utf8_lossy(bytes).into_owned();
             self.0.send(text).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
@@ -193,11 +198,11 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_nobody_reads_hold_up_nobody_and_are_counted() {
+    fn blocked_sink_drops_and_counts_lines_without_blocking() {
         let (sink, read) = sync_channel(0);
-        let log = Log::on(Slow(sink), false, false).unwrap();
-        let long = "x".repeat(BYTES / 8 - BESIDE);
-        (0..32).for_each(|_| log.put(long.clone().into_bytes()));
+        let log = Log::with_sink(BlockingSink(sink), false, false).unwrap();
+        let long = "x".repeat(MAX_QUEUED_BYTES / 8 - LINE_OVERHEAD);
+        (0..32).for_each(|_| log.enqueue(long.clone().into_bytes()));
         log.flush();
         let (mut whole, mut lost) = (0, 0);
         while whole + lost < 32 {
@@ -213,9 +218,9 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_one_line_whatever_is_in_it() {
+    fn event_with_control_characters_stays_on_one_line() {
         let (sink, read) = sync_channel(8);
-        let log = Log::on(Slow(sink), false, false).unwrap();
+        let log = Log::with_sink(BlockingSink(sink), false, false).unwrap();
         log.make_writer().write_all(b"INFO name=\x1b[2J\nINFO forged\n").unwrap();
         log.flush();
         let text: String = read.try_iter().collect();
@@ -223,12 +228,12 @@ mod tests {
     }
 
     #[test]
-    fn a_sink_that_fails_ends_nobody() {
+    fn failing_sink_counts_dropped_lines_without_panicking() {
         let (sink, read) = sync_channel(0);
         drop(read);
-        let log = Log::on(Slow(sink), false, false).unwrap();
-        (0..3).for_each(|_| log.put(b"a line\n".to_vec()));
+        let log = Log::with_sink(BlockingSink(sink), false, false).unwrap();
+        (0..3).for_each(|_| log.enqueue(b"a line\n".to_vec()));
         log.flush();
-        assert_eq!(log.0.lost.load(Ordering::Relaxed), 3);
+        assert_eq!(log.0.dropped.load(Ordering::Relaxed), 3);
     }
 }

@@ -12,32 +12,32 @@ use zeroize::Zeroizing;
 
 /// Permission bits that a secret file must not have: write for the group, and anything for others. Group read is
 /// allowed, because that is how secrets are mounted into containers and how the API token is shared with clients.
-const FORBIDDEN: u32 = 0o027;
+const FORBIDDEN_MODE_BITS: u32 = 0o027;
 
 /// Suggested fix for Kubernetes secret volumes, which are read-only (so `chmod` fails) and world-readable by default.
-pub(crate) const MOUNTED: &str = "for a Kubernetes secret volume, set `defaultMode: 0400`";
+pub(crate) const KUBERNETES_MODE_HINT: &str = "for a Kubernetes secret volume, set `defaultMode: 0400`";
 
 /// The policy on who may own a secret file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Owner {
+pub(crate) enum AllowedOwner {
     /// The current user or root. Any other owner could replace the secret.
-    OursOrRoot,
+    CurrentUserOrRoot,
     /// Any owner. Used by clients, which read the agent's secret through its group and send it only to that agent.
-    Anybody,
+    Any,
 }
 
 /// The reason why a secret file was rejected.
 #[derive(Debug)]
-pub(crate) enum Fault {
+pub(crate) enum PrivateFileError {
     /// The file cannot be read, or is not a regular file.
     Io(io::Error),
     /// Other users can read or modify the file.
-    Open {
+    TooPermissive {
         /// The file's permission bits.
         mode: u32,
     },
     /// The file is owned by neither the current user nor root.
-    Foreign {
+    WrongOwner {
         /// The user id of the file's owner.
         owner: u32,
         /// The user id of this process.
@@ -46,10 +46,10 @@ pub(crate) enum Fault {
 }
 
 /// Reads the file if it is private. Pass the bytes to [`text::decode`].
-pub(crate) fn read(path: &Path, owner: Owner) -> Result<Zeroizing<Vec<u8>>, Fault> {
+pub(crate) fn read(path: &Path, owner: AllowedOwner) -> Result<Zeroizing<Vec<u8>>, PrivateFileError> {
     let file = open(path, owner)?;
-    let length = file.metadata().map_err(Fault::Io)?.len();
-    read_from(file, usize::try_from(length).unwrap_or(SECRET_LIMIT)).map_err(Fault::Io)
+    let length = file.metadata().map_err(PrivateFileError::Io)?.len();
+    read_from(file, usize::try_from(length).unwrap_or(SECRET_LIMIT)).map_err(PrivateFileError::Io)
 }
 
 /// Reads a secret of about `length` bytes into a preallocated buffer, because growing it would leave copies in memory.
@@ -59,27 +59,31 @@ pub(crate) fn read_from(source: impl Read, length: usize) -> io::Result<Zeroizin
     Ok(bytes)
 }
 
-fn open(path: &Path, owner: Owner) -> Result<File, Fault> {
-    if owner == Owner::OursOrRoot {
+fn open(path: &Path, owner: AllowedOwner) -> Result<File, PrivateFileError> {
+    if owner == AllowedOwner::CurrentUserOrRoot {
         // The agent rereads its secrets later, which is impossible with a pipe.
-        fs::metadata(path).and_then(|about| text::require_regular(&about)).map_err(Fault::Io)?;
+        fs::metadata(path).and_then(|about| text::require_regular(&about)).map_err(PrivateFileError::Io)?;
     }
-    let file = text::open(path).map_err(Fault::Io)?;
+    let file = text::open(path).map_err(PrivateFileError::Io)?;
     // Check the open file rather than the path, so that the file cannot be swapped in between.
-    let about = file.metadata().map_err(Fault::Io)?;
+    let about = file.metadata().map_err(PrivateFileError::Io)?;
     check_mode(about.mode())?;
-    if owner == Owner::OursOrRoot {
+    if owner == AllowedOwner::CurrentUserOrRoot {
         check_owner(about.uid(), rustix::process::geteuid().as_raw())?;
     }
     Ok(file)
 }
 
-fn check_mode(mode: u32) -> Result<(), Fault> {
-    if mode & FORBIDDEN != 0 { Err(Fault::Open { mode: mode & 0o7777 }) } else { Ok(()) }
+fn check_mode(mode: u32) -> Result<(), PrivateFileError> {
+    if mode & FORBIDDEN_MODE_BITS != 0 {
+        Err(PrivateFileError::TooPermissive { mode: mode & 0o7777 })
+    } else {
+        Ok(())
+    }
 }
 
-fn check_owner(owner: u32, user: u32) -> Result<(), Fault> {
-    if owner == user || owner == 0 { Ok(()) } else { Err(Fault::Foreign { owner, user }) }
+fn check_owner(owner: u32, user: u32) -> Result<(), PrivateFileError> {
+    if owner == user || owner == 0 { Ok(()) } else { Err(PrivateFileError::WrongOwner { owner, user }) }
 }
 
 #[cfg(test)]
@@ -89,38 +93,44 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_closed_to_others_is_opened() {
+    fn rejects_file_accessible_to_others() {
         let path = std::env::temp_dir().join(format!("chronik-agent-private-{}", std::process::id()));
         fs::write(&path, "secret").unwrap();
         for mode in [0o400, 0o600, 0o640, 0o440] {
             fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
-            assert!(open(&path, Owner::OursOrRoot).is_ok(), "{mode:o}");
+            assert!(open(&path, AllowedOwner::CurrentUserOrRoot).is_ok(), "{mode:o}");
         }
         for mode in [0o644, 0o660, 0o620, 0o601] {
             fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
-            for owner in [Owner::OursOrRoot, Owner::Anybody] {
+            for owner in [AllowedOwner::CurrentUserOrRoot, AllowedOwner::Any] {
                 let opened = open(&path, owner);
-                assert!(matches!(opened, Err(Fault::Open { mode: told }) if told == mode), "{opened:?}");
+                assert!(
+                    matches!(opened, Err(PrivateFileError::TooPermissive { mode: told }) if told == mode),
+                    "{opened:?}"
+                );
             }
         }
         fs::remove_file(&path).unwrap();
     }
 
     #[test]
-    fn only_what_is_ours_or_roots_is_trusted() {
+    fn owner_must_be_current_user_or_root() {
         assert!(check_owner(7, 7).is_ok() && check_owner(0, 7).is_ok());
         let (others, read_by_root) = (check_owner(8, 7), check_owner(8, 0));
-        assert!(matches!(others, Err(Fault::Foreign { owner: 8, user: 7 })), "{others:?}");
-        assert!(matches!(read_by_root, Err(Fault::Foreign { owner: 8, user: 0 })), "{read_by_root:?}");
+        assert!(matches!(others, Err(PrivateFileError::WrongOwner { owner: 8, user: 7 })), "{others:?}");
+        assert!(
+            matches!(read_by_root, Err(PrivateFileError::WrongOwner { owner: 8, user: 0 })),
+            "{read_by_root:?}"
+        );
     }
 
     #[test]
-    fn a_directory_is_no_secret() {
+    fn rejects_directory() {
         let path = std::env::temp_dir().join(format!("chronik-agent-private-dir-{}", std::process::id()));
         fs::create_dir_all(&path).unwrap();
         fs::set_permissions(&path, Permissions::from_mode(0o700)).unwrap();
-        let opened = open(&path, Owner::OursOrRoot);
+        let opened = open(&path, AllowedOwner::CurrentUserOrRoot);
         fs::remove_dir(&path).unwrap();
-        assert!(matches!(opened, Err(Fault::Io(_))), "{opened:?}");
+        assert!(matches!(opened, Err(PrivateFileError::Io(_))), "{opened:?}");
     }
 }

@@ -7,25 +7,26 @@ use futures_util::future::join_all;
 use tokio::process::Command;
 
 use crate::{
-    api::notices, choice::Choice as _, config::Reaction, handle::Handle, notice::Notice, servers::run_program,
+    api::notices, choice::StringEnum as _, config::EventHook, handle::Handle, notice::Notice,
+    servers::run_program,
 };
 
 /// Timeout for one run of a hook command.
-const WITHIN: Duration = Duration::from_secs(30);
+const HOOK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size limit of a hook command's output, which is discarded.
-const MOST: usize = 64 << 10;
+const MAX_OUTPUT_BYTES: usize = 64 << 10;
 
 /// Runs each hook command on its events, until the agent stops.
-pub(crate) async fn follow_all(reactions: Vec<Reaction>, handle: Handle) {
+pub(crate) async fn run_hooks(reactions: Vec<EventHook>, handle: Handle) {
     if reactions.is_empty() {
         std::future::pending::<()>().await;
     }
-    join_all(reactions.into_iter().map(|reaction| follow(reaction, handle.clone()))).await;
+    join_all(reactions.into_iter().map(|reaction| run_hook(reaction, handle.clone()))).await;
 }
 
 /// Runs one hook command on each matching event, one run at a time, until the agent stops. Events that occur during a
 /// run are passed together, in order, to the next run.
-async fn follow(reaction: Reaction, handle: Handle) {
+async fn run_hook(reaction: EventHook, handle: Handle) {
     let mut last = 0;
     let is_meant = |notice: &Notice| notice.event == reaction.event;
     while let Ok(snapshot) =
@@ -40,7 +41,7 @@ async fn follow(reaction: Reaction, handle: Handle) {
         last = snapshot.notices.last();
         let mut shell = Command::new("sh");
         shell.args(["-c", &reaction.command]);
-        if let Err(failure) = run_program(shell, input.as_bytes(), WITHIN, MOST).await {
+        if let Err(failure) = run_program(shell, input.as_bytes(), HOOK_TIMEOUT, MAX_OUTPUT_BYTES).await {
             tracing::warn!(event = reaction.event.word(), "the command of --on {reaction} failed: {failure}");
         }
     }

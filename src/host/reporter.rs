@@ -21,108 +21,111 @@ use std::{
 use tokio::sync::mpsc;
 
 use self::{
-    changing::{Changing, Members},
-    complaint::Complaint,
-    list::List,
+    changing::{ChangeApplier, ReconcileStatus},
+    complaint::ServerErrorLog,
+    list::VoterMap,
     verify::Verifier,
 };
 pub(crate) use self::{
-    sight::Policy,
-    wishes::{Answering, Wished},
+    sight::MembershipPolicy,
+    wishes::{ChangeRequester, QueuedChangeRequest},
 };
 use crate::{
     bootstrap::{Cluster, ClusterId, EstablishedReport, ServerReport},
-    choice::Choice as _,
-    council::{Granted, Verdict},
-    handle::{Handle, NotDone, Stopped},
+    choice::StringEnum as _,
+    council::{ChangeResult, ChangeResultKind},
+    handle::{Handle, HandleError, Stopped},
     node::{ClusterName, Endpoints},
-    servers::{Answer, AskError, Belonging, Driver, Fault, Leader, LocalServerState, Seen, ServerHealth},
+    servers::{
+        ClusterMatch, Driver, Fault, Leader, LocalServerState, PolledServerStatus, ServerHealth,
+        ServerPollResult, ServerRequestError,
+    },
     snapshot::Snapshot,
 };
 
 /// Interval between polls: short enough for membership changes to spread within seconds, and negligible load for the
 /// server.
-const EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between polls during a membership change, when an operator or a joining server is waiting for each step.
-const WHILE_CHANGING: Duration = Duration::from_millis(500);
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for one poll, in case the driver does not enforce its own.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of consecutive failed polls after which the server counts as unresponsive. A single failure may just be a
 /// restart.
-const SILENT_AFTER: u32 = 3;
+const UNRESPONSIVE_THRESHOLD: u32 = 3;
 /// Number of consecutive polls with a differing voter list before the mismatch is reported. This gives gossip time to
 /// deliver a change that another agent has already reported.
-const DIFFERS_AFTER: u32 = 2;
+const MISMATCH_THRESHOLD: u32 = 2;
 
 /// The task that polls the local server and manages its cluster's membership.
 #[derive(Debug)]
-pub(crate) struct Reporter {
+pub(crate) struct Reconciler {
     driver: Arc<dyn Driver>,
     /// The local server's endpoints, as announced by this agent.
-    own: Endpoints,
+    own_endpoints: Endpoints,
     /// The cluster's name.
-    name: ClusterName,
+    cluster_name: ClusterName,
     handle: Handle,
-    seen: Seen,
-    complaint: Complaint,
+    status: PolledServerStatus,
+    error_log: ServerErrorLog,
     /// Number of consecutive failed polls.
     failures: u32,
     /// Number of consecutive polls in which the server's voter list differed from the one that the agent has accepted.
-    differing: u32,
-    told: Option<Told>,
-    changing: Changing,
+    mismatches: u32,
+    last_reported: Option<ReportedVoterList>,
+    applier: ChangeApplier,
     /// Operators' membership change requests.
-    wishes: mpsc::Receiver<Wished>,
+    change_requests: mpsc::Receiver<QueuedChangeRequest>,
 }
 
 /// The voter list that this agent reported last.
 #[derive(Debug, PartialEq, Eq)]
-struct Told {
+struct ReportedVoterList {
     cluster_id: ClusterId,
-    list: List,
+    list: VoterMap,
     /// The configuration index of the accepted voter list at the time of the report.
-    counting: u64,
+    config_index: u64,
 }
 
-impl Reporter {
+impl Reconciler {
     /// Creates a reporter that polls through `driver`. `own` is the local server's endpoints, and `name` the cluster
     /// name.
     pub(crate) fn new(
         (driver, own): (Box<dyn Driver>, Endpoints),
         name: ClusterName,
-        policy: Policy,
+        policy: MembershipPolicy,
         handle: Handle,
-        wishes: mpsc::Receiver<Wished>,
+        requests: mpsc::Receiver<QueuedChangeRequest>,
     ) -> Self {
         let server = format!("{}={}", driver.kind().word(), driver.place());
         let driver: Arc<dyn Driver> = driver.into();
         Self {
-            changing: Changing::new(driver.clone(), own.clone(), policy, handle.clone()),
-            complaint: Complaint::new(server.clone()),
-            seen: Seen::unasked(server, driver.user()),
+            applier: ChangeApplier::new(driver.clone(), own.clone(), policy, handle.clone()),
+            error_log: ServerErrorLog::new(server.clone()),
+            status: PolledServerStatus::unasked(server, driver.user()),
             driver,
-            own,
-            name,
+            own_endpoints: own,
+            cluster_name: name,
             handle,
             failures: 0,
-            differing: 0,
-            told: None,
-            wishes,
+            mismatches: 0,
+            last_reported: None,
+            change_requests: requests,
         }
     }
 
     /// Polls the server and handles membership change requests until the agent stops.
     pub(crate) async fn run(mut self) {
-        if self.handle.see(self.seen.clone(), false, None).await.is_err() {
+        if self.handle.see(self.status.clone(), false, None).await.is_err() {
             return;
         }
-        while self.look().await.is_ok() && data_loss::check(&self.handle).await.is_ok() {
-            let pause = if self.changing.is_under_way { WHILE_CHANGING } else { EVERY };
+        while self.poll_server().await.is_ok() && data_loss::check(&self.handle).await.is_ok() {
+            let pause = if self.applier.is_in_progress { FAST_POLL_INTERVAL } else { POLL_INTERVAL };
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
-                Some(wished) = self.wishes.recv() => {
-                    let ready = self.ready().await;
-                    if self.changing.grant(wished, ready).await.is_err() {
+                Some(wished) = self.change_requests.recv() => {
+                    let ready = self.confirm_leader().await;
+                    if self.applier.handle_change_request(wished, ready).await.is_err() {
                         return;
                     }
                 }
@@ -130,43 +133,43 @@ impl Reporter {
         }
     }
 
-    async fn ask(&self) -> Result<Answer, AskError> {
-        let late = |_| Err(self.error(Fault::Silent(ANSWER_WITHIN)));
+    async fn query_server(&self) -> Result<ServerPollResult, ServerRequestError> {
+        let late = |_| Err(self.error(Fault::Silent(POLL_TIMEOUT)));
         let known: Vec<_> = self.handle.snapshot().founding.holders.keys().cloned().collect();
         let mut answer =
-            tokio::time::timeout(ANSWER_WITHIN, self.driver.ask_among(&known)).await.unwrap_or_else(late)?;
+            tokio::time::timeout(POLL_TIMEOUT, self.driver.ask_among(&known)).await.unwrap_or_else(late)?;
         let snapshot = self.handle.snapshot();
         self.driver.recognise(&mut answer, &mut snapshot.founding.holders.keys());
         Ok(list::with_addresses(self.driver.kind(), answer, &snapshot))
     }
 
-    async fn look(&mut self) -> Result<(), Stopped> {
-        let asked = self.ask().await;
+    async fn poll_server(&mut self) -> Result<(), Stopped> {
+        let asked = self.query_server().await;
         let snapshot = self.handle.snapshot();
         let has_lost_data = self.handle.data_loss.borrow().voters(&snapshot).contains(&snapshot.about.id);
         match asked {
             Ok(answer) => match self.verifier(&answer, &snapshot).rejection() {
-                Some((state, trouble)) => self.fail(state, trouble, true).await,
-                None => self.take(answer, &snapshot).await,
+                Some((state, problem)) => self.handle_failed_poll(state, problem, true).await,
+                None => self.handle_response(answer, &snapshot).await,
             },
             Err(error) if error.fault.is_inconclusive() => {
-                let trouble =
+                let problem =
                     format!("{} at {error}; until then its state is unknown", self.driver.kind().word());
-                self.fail(LocalServerState::Unknown, trouble, true).await
+                self.handle_failed_poll(LocalServerState::Unknown, problem, true).await
             }
             Err(error) if matches!(error.fault, Fault::Unreachable(_)) && has_lost_data => {
                 // The usual advice, to start the server, would be wrong. A notice has logged the fix.
-                let trouble =
+                let problem =
                     format!("{} is not running, because its data is lost", self.driver.kind().word());
-                self.fail(LocalServerState::Down, trouble, false).await
+                self.handle_failed_poll(LocalServerState::Down, problem, false).await
             }
             Err(error) => {
                 // An unreachable server is normal before its first start and during a restart, so do not warn.
                 let is_established =
                     snapshot.founding.cluster.as_ref().is_some_and(|cluster| cluster.established);
-                let is_expected = is_established && self.failures + 1 >= SILENT_AFTER;
+                let is_expected = is_established && self.failures + 1 >= UNRESPONSIVE_THRESHOLD;
                 let is_news = is_expected || !matches!(error.fault, Fault::Unreachable(_));
-                self.fail(
+                self.handle_failed_poll(
                     LocalServerState::Down,
                     format!("{} at {error}", self.driver.kind().word()),
                     is_news,
@@ -176,71 +179,86 @@ impl Reporter {
         }
     }
 
-    fn error(&self, fault: Fault) -> AskError {
-        AskError { place: self.driver.place(), path: String::new(), fault }
+    fn error(&self, fault: Fault) -> ServerRequestError {
+        ServerRequestError { place: self.driver.place(), path: String::new(), fault }
     }
 
     /// Records a poll without a usable answer. Only conclusive failures count towards reporting the server as down.
-    async fn fail(&mut self, state: LocalServerState, trouble: String, is_news: bool) -> Result<(), Stopped> {
+    async fn handle_failed_poll(
+        &mut self,
+        state: LocalServerState,
+        problem: String,
+        is_news: bool,
+    ) -> Result<(), Stopped> {
         self.failures = if state == LocalServerState::Unknown { 0 } else { self.failures.saturating_add(1) };
-        self.differing = 0;
-        self.changing.is_under_way = false;
-        self.complaint.make(&trouble, is_news, now());
-        let seen = Seen { answers: false, leader: None, troubles: vec![trouble], ..self.seen.clone() };
-        self.see(seen, ServerHealth { state, ..ServerHealth::default() }, None).await
+        self.mismatches = 0;
+        self.applier.is_in_progress = false;
+        self.error_log.record(&problem, is_news, now());
+        let seen = PolledServerStatus {
+            answers: false,
+            leader: None,
+            troubles: vec![problem],
+            ..self.status.clone()
+        };
+        self.publish_status(seen, ServerHealth { state, ..ServerHealth::default() }, None).await
     }
 
-    async fn see(
+    async fn publish_status(
         &mut self,
-        seen: Seen,
+        seen: PolledServerStatus,
         health: ServerHealth,
         list: Option<EstablishedReport>,
     ) -> Result<(), Stopped> {
         let health_changed = self.handle.server_health.send_replace(health.clone()) != health;
-        if !self.seen.update(seen) && health_changed {
-            self.seen.index += 1;
+        if !self.status.update(seen) && health_changed {
+            self.status.index += 1;
         }
-        let is_silent = self.failures >= SILENT_AFTER || health.state == LocalServerState::WrongCluster;
-        self.handle.see(self.seen.clone(), is_silent, list).await
+        let is_silent =
+            self.failures >= UNRESPONSIVE_THRESHOLD || health.state == LocalServerState::WrongCluster;
+        self.handle.see(self.status.clone(), is_silent, list).await
     }
 
-    fn verifier<'a>(&'a self, answer: &'a Answer, snapshot: &'a Snapshot) -> Verifier<'a> {
-        Verifier { driver: &*self.driver, own: &self.own, answer, snapshot }
+    fn verifier<'a>(&'a self, answer: &'a ServerPollResult, snapshot: &'a Snapshot) -> Verifier<'a> {
+        Verifier { driver: &*self.driver, own_endpoints: &self.own_endpoints, response: answer, snapshot }
     }
 
-    async fn take(&mut self, answer: Answer, snapshot: &Arc<Snapshot>) -> Result<(), Stopped> {
+    async fn handle_response(
+        &mut self,
+        answer: ServerPollResult,
+        snapshot: &Arc<Snapshot>,
+    ) -> Result<(), Stopped> {
         self.failures = 0;
         let kind = self.driver.kind();
         let cluster = snapshot.founding.cluster.as_ref();
-        let belonging = Belonging::of(&*self.driver, &self.name, &answer.identity, cluster);
-        self.attest(&answer, belonging, snapshot).await?;
-        let mut troubles = answer.troubles.clone();
-        let list = List::of(kind, &answer, snapshot);
+        let belonging = ClusterMatch::of(&*self.driver, &self.cluster_name, &answer.identity, cluster);
+        self.report_server(&answer, belonging, snapshot).await?;
+        let mut problems = answer.troubles.clone();
+        let list = VoterMap::from_response(kind, &answer, snapshot);
         let mut differing = None;
-        let mut members = Members::default();
+        let mut members = ReconcileStatus::default();
         match (belonging, cluster) {
-            (Belonging::Same(_), Some(cluster)) => {
+            (ClusterMatch::Same(_), Some(cluster)) => {
                 if snapshot.founding.decision.group().is_some_and(|group| group.recovers)
                     && let Err(error) = self.driver.go_alone().await
                 {
-                    troubles.push(format!(
+                    problems.push(format!(
                         "cannot recover as a single-server cluster: {} at {error}",
                         kind.word()
                     ));
                 }
-                let report = list.report(cluster, &answer, snapshot);
-                if let Some(report) = report.filter(|_| self.is_to_tell(&list, cluster)) {
-                    troubles.extend(self.tell(report, list.clone(), cluster).await?);
+                let report = list.committed_report(cluster, &answer, snapshot);
+                if let Some(report) = report.filter(|_| self.should_report_voters(&list, cluster)) {
+                    problems.extend(self.report_voters(report, list.clone(), cluster).await?);
                 }
-                differing = self.difference(&list, cluster.id, &answer);
-                members = self.changing.admit(&answer, cluster).await?;
-                troubles.extend(self.changing.trouble());
+                differing = self.persistent_mismatch(&list, cluster.id, &answer);
+                members = self.applier.reconcile(&answer, cluster).await?;
+                problems.extend(self.applier.problem());
             }
-            _ => troubles.extend(self.verifier(&answer, snapshot).cluster_mismatch()),
+            _ => problems.extend(self.verifier(&answer, snapshot).cluster_mismatch()),
         }
-        match troubles.first() {
-            Some(trouble) => self.complaint.make(trouble, true, now()),
-            None => self.complaint.end(now()),
+        match problems.first() {
+            Some(problem) => self.error_log.record(problem, true, now()),
+            None => self.error_log.record_recovery(now()),
         }
         let leader = answer.leader.as_ref().map(|member| {
             let agent = list.agent(member, &answer, snapshot);
@@ -250,29 +268,29 @@ impl Reporter {
                 name: agent.map(|agent| agent.name.clone()),
             }
         });
-        let seen = Seen {
+        let seen = PolledServerStatus {
             answers: true,
-            version: answer.version.or_else(|| self.seen.version.clone()),
+            version: answer.version.or_else(|| self.status.version.clone()),
             group: Some(answer.identity.group),
             leader,
             voters: answer.members.iter().filter(|member| member.votes).count(),
             applied: answer.index,
             members: members.listed,
             waits: members.waits,
-            troubles,
-            ..self.seen.clone()
+            troubles: problems,
+            ..self.status.clone()
         };
-        let is_foreign = matches!(belonging, Belonging::Other(_));
+        let is_foreign = matches!(belonging, ClusterMatch::Other(_));
         let state = if is_foreign { LocalServerState::WrongCluster } else { LocalServerState::Up };
-        let Members { unknown, replication_pending, .. } = members;
-        self.see(seen, ServerHealth { state, unknown, replication_pending }, differing).await
+        let ReconcileStatus { unknown, replication_pending, .. } = members;
+        self.publish_status(seen, ServerHealth { state, unknown, replication_pending }, differing).await
     }
 
     /// Reports the server's identity and progress to the bootstrap state machine.
-    async fn attest(
+    async fn report_server(
         &self,
-        answer: &Answer,
-        belonging: Belonging,
+        answer: &ServerPollResult,
+        belonging: ClusterMatch,
         snapshot: &Snapshot,
     ) -> Result<(), Stopped> {
         let kind = self.driver.kind();
@@ -287,12 +305,12 @@ impl Reporter {
             // A server in the wrong cluster is reported once. A repeated report is a heartbeat, and would count for the quorum.
             let is_reported =
                 last.is_some_and(|it| it.report.server_id == server_id && it.report.cluster_id == cluster_id);
-            if is_reported && matches!(belonging, Belonging::Other(_)) {
+            if is_reported && matches!(belonging, ClusterMatch::Other(_)) {
                 return Ok(());
             }
             if last.is_some_and(|last| last.excludes(&server_id)) {
                 // The previous local server is gone, and a different one now responds at its address.
-                self.handle.see(self.seen.clone(), true, None).await?;
+                self.handle.see(self.status.clone(), true, None).await?;
             }
             // `exec` compares this index with the end of the server's log, to detect data restored from a backup.
             let applied = answer.index.filter(|_| kind.facts().data.is_some());
@@ -306,32 +324,34 @@ impl Reporter {
     /// Returns true if the voter list should be reported: the cluster is not established yet, this agent has not
     /// reported this list, or a different list has been accepted since. In this way, agents correct a wrong list when
     /// they learn of it.
-    fn is_to_tell(&self, list: &List, cluster: &Cluster) -> bool {
-        let is_told = self.told.as_ref().is_some_and(|told| {
+    fn should_report_voters(&self, list: &VoterMap, cluster: &Cluster) -> bool {
+        let is_told = self.last_reported.as_ref().is_some_and(|told| {
             told.cluster_id == cluster.id
                 && told.list == *list
-                && (list.is_of(cluster) || told.counting == cluster.config_index)
+                && (list.matches_cluster(cluster) || told.config_index == cluster.config_index)
         });
         !cluster.established || !is_told
     }
 
     /// Polls the server and returns its status and cluster, if it is the leader of the cluster that this agent knows.
     /// Otherwise returns the response with which to defer or reject a membership change request.
-    async fn ready(&self) -> Result<(Answer, Cluster), Granted> {
-        let (waits, refused) = (Granted::of(Verdict::Waits), Granted::of(Verdict::Refused));
+    async fn confirm_leader(&self) -> Result<(ServerPollResult, Cluster), ChangeResult> {
+        let (waits, refused) =
+            (ChangeResult::of(ChangeResultKind::Waits), ChangeResult::of(ChangeResultKind::Refused));
         let kind = self.driver.kind().word();
-        let answer = self.ask().await.map_err(|error| waits(format!("{kind} at {error}")))?;
+        let answer = self.query_server().await.map_err(|error| waits(format!("{kind} at {error}")))?;
         let snapshot = self.handle.snapshot();
-        if let Some((_, trouble)) = self.verifier(&answer, &snapshot).rejection() {
-            return Err(refused(trouble));
+        if let Some((_, problem)) = self.verifier(&answer, &snapshot).rejection() {
+            return Err(refused(problem));
         }
         if answer.leader.as_ref() != Some(&answer.identity.member) {
             return Err(waits("the server is no longer the leader".to_owned()));
         }
         let cluster = snapshot.founding.cluster.clone();
-        let belonging = Belonging::of(&*self.driver, &self.name, &answer.identity, cluster.as_ref());
+        let belonging =
+            ClusterMatch::of(&*self.driver, &self.cluster_name, &answer.identity, cluster.as_ref());
         match (belonging, cluster) {
-            (Belonging::Same(_), Some(cluster)) => Ok((answer, cluster)),
+            (ClusterMatch::Same(_), Some(cluster)) => Ok((answer, cluster)),
             _ => Err(refused(format!(
                 "cannot verify that {kind} at {} is in this agent's cluster: see `chronik-agent self`",
                 self.driver.place()
@@ -340,33 +360,42 @@ impl Reporter {
     }
 
     /// Reports the voter list to the agent. Returns a description of the problem if it is rejected or not persisted.
-    async fn tell(
+    async fn report_voters(
         &mut self,
         report: EstablishedReport,
-        list: List,
+        list: VoterMap,
         cluster: &Cluster,
     ) -> Result<Option<String>, Stopped> {
         match self.handle.establish(report).await {
             Ok(()) => {
-                self.told = Some(Told { cluster_id: cluster.id, list, counting: cluster.config_index });
+                self.last_reported = Some(ReportedVoterList {
+                    cluster_id: cluster.id,
+                    list,
+                    config_index: cluster.config_index,
+                });
                 Ok(None)
             }
-            Err(NotDone::Stopped(stopped)) => Err(stopped),
+            Err(HandleError::Stopped(stopped)) => Err(stopped),
             // The next poll repeats the report anyway.
-            Err(NotDone::Unwritten(unwritten)) => Ok(Some(unwritten.to_string())),
-            Err(NotDone::Refused(refused)) => Ok(Some(refused.to_string())),
+            Err(HandleError::Unwritten(unwritten)) => Ok(Some(unwritten.to_string())),
+            Err(HandleError::Refused(refused)) => Ok(Some(refused.to_string())),
         }
     }
 
     /// Returns the server's voter list if it has differed from the accepted one for several consecutive polls.
-    fn difference(&mut self, list: &List, id: ClusterId, answer: &Answer) -> Option<EstablishedReport> {
+    fn persistent_mismatch(
+        &mut self,
+        list: &VoterMap,
+        id: ClusterId,
+        answer: &ServerPollResult,
+    ) -> Option<EstablishedReport> {
         let snapshot = self.handle.snapshot();
         let counting = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.id == id)?;
         // A server without a leader may have a stale list.
-        let report = list.told(counting, answer).filter(|_| answer.leader.is_some());
-        let differs = report.is_some() && !list.is_of(counting);
-        self.differing = if differs { self.differing.saturating_add(1) } else { 0 };
-        report.filter(|_| self.differing >= DIFFERS_AFTER)
+        let report = list.to_report(counting, answer).filter(|_| answer.leader.is_some());
+        let differs = report.is_some() && !list.matches_cluster(counting);
+        self.mismatches = if differs { self.mismatches.saturating_add(1) } else { 0 };
+        report.filter(|_| self.mismatches >= MISMATCH_THRESHOLD)
     }
 }
 

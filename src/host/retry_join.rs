@@ -18,11 +18,11 @@ use crate::{
 };
 
 /// Lower bound applied to a result's TTL, so that a TTL of 0 does not cause a busy loop.
-const SHORTEST_VALIDITY: Duration = Duration::from_secs(5);
+const MIN_TTL: Duration = Duration::from_secs(5);
 /// Maximum polling interval while the node is alone or sees fewer servers than `--bootstrap-expect`.
-const LONGEST_WHILE_FORMING: Duration = Duration::from_secs(60);
+const MAX_FORMING_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum backoff after failed polls.
-const LONGEST_AFTER_FAILURE: Duration = Duration::from_secs(600);
+const MAX_FAILURE_BACKOFF: Duration = Duration::from_secs(600);
 
 /// The result of one provider poll, sent to the event loop.
 #[derive(Debug)]
@@ -34,16 +34,16 @@ pub struct Update {
 }
 
 /// The poller for one seed provider.
-pub struct Source {
+pub struct ProviderPoller {
     provider: Box<dyn Discover>,
     position: usize,
     report: ProviderReport,
     rng: StdRng,
     /// Number of consecutive polls while this node was alone or saw fewer servers than expected.
-    forming: u32,
+    forming_polls: u32,
 }
 
-impl std::fmt::Debug for Source {
+impl std::fmt::Debug for ProviderPoller {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.report.fmt(f)
     }
@@ -51,22 +51,25 @@ impl std::fmt::Debug for Source {
 
 /// The cluster conditions that determine how often providers are polled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Need {
+struct PollConditions {
     /// True if this node is alone, or sees fewer servers than it expects.
     forming: bool,
     /// Number of active members, which all share a provider's rate limit.
-    sharing: u32,
+    active_members: u32,
 }
 
-impl Need {
+impl PollConditions {
     fn of(snapshot: &Snapshot) -> Self {
         let active = snapshot.membership.active().count();
         let short = snapshot.quorum.expect.is_some() && !snapshot.quorum.expect_met;
-        Self { forming: active <= 1 || short, sharing: u32::try_from(active.max(1)).unwrap_or(u32::MAX) }
+        Self {
+            forming: active <= 1 || short,
+            active_members: u32::try_from(active.max(1)).unwrap_or(u32::MAX),
+        }
     }
 }
 
-impl Source {
+impl ProviderPoller {
     /// Creates a poller that has not polled yet. `spec` is for display, and must have its secrets masked.
     pub fn new(
         position: usize,
@@ -88,12 +91,12 @@ impl Source {
             polls: 0,
             next: None,
         };
-        Self { provider, position, report, rng: StdRng::seed_from_u64(seed), forming: 0 }
+        Self { provider, position, report, rng: StdRng::seed_from_u64(seed), forming_polls: 0 }
     }
 
     /// Restores this provider's report from before a reload, so that its last seeds stay in use until it responds
     /// again.
-    pub(crate) fn remember(&mut self, reports: &[ProviderReport]) {
+    pub(crate) fn restore_report(&mut self, reports: &[ProviderReport]) {
         if let Some(known) = reports.iter().find(|known| known.spec == self.report.spec) {
             self.report = known.clone();
         }
@@ -109,8 +112,8 @@ impl Source {
         loop {
             let began = now();
             let answer = self.provider.discover().await;
-            let need = Need::of(&handle.snapshot());
-            let wait = self.take(answer, began, now(), need);
+            let need = PollConditions::of(&handle.snapshot());
+            let wait = self.record_poll(answer, began, now(), need);
             let update = Update { position: self.position, report: self.report.clone() };
             if updates.send(update).await.is_err() {
                 return;
@@ -118,11 +121,11 @@ impl Source {
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
                 // Poll early if a healthy node becomes isolated or sees too few servers.
-                lost = handle.wait_for(|snapshot| Need::of(snapshot).forming), if !need.forming => {
+                lost = handle.wait_for(|snapshot| PollConditions::of(snapshot).forming), if !need.forming => {
                     if lost.is_err() {
                         return;
                     }
-                    self.forming = 0;
+                    self.forming_polls = 0;
                     tokio::time::sleep(self.provider.cadence().floor.min(wait)).await;
                 }
             }
@@ -130,19 +133,19 @@ impl Source {
     }
 
     /// Records the result of a poll and returns the delay until the next one. A failed poll keeps the last good seeds.
-    fn take(
+    fn record_poll(
         &mut self,
         answer: Result<Seeds, DiscoverError>,
         began: Instant,
         now: Instant,
-        need: Need,
+        need: PollConditions,
     ) -> Duration {
         self.report.polls += 1;
         self.report.took = Some(now.duration_since(began));
         let cadence = self.provider.cadence();
         let wait = match answer {
             Ok(Seeds { addrs, valid_for, warnings, instances }) => {
-                self.note_answer(&addrs, &warnings);
+                self.log_seeds(&addrs, &warnings);
                 self.report = ProviderReport {
                     addrs,
                     instances,
@@ -152,10 +155,10 @@ impl Source {
                     failures: 0,
                     ..self.report.clone()
                 };
-                self.wait_after_answer(cadence, need, valid_for)
+                self.delay_after_success(cadence, need, valid_for)
             }
             Err(error) => {
-                self.note_failure(&error);
+                self.log_failure(&error);
                 self.report.failures = self.report.failures.saturating_add(1);
                 self.report.error = Some(error.message);
                 // A throttled API is shared with other clients, so back off twice as fast.
@@ -164,9 +167,7 @@ impl Source {
                 } else {
                     self.report.failures
                 };
-                cadence
-                    .floor
-                    .max(Backoff::new(cadence.floor, LONGEST_AFTER_FAILURE).wait(steps, &mut self.rng))
+                cadence.floor.max(Backoff::new(cadence.floor, MAX_FAILURE_BACKOFF).wait(steps, &mut self.rng))
             }
         };
         self.report.next = Some(now + wait);
@@ -175,29 +176,42 @@ impl Source {
 
     /// Returns the delay after a successful poll. While the node is alone or sees too few servers, the delay backs off
     /// but never exceeds the steady-state interval.
-    fn wait_after_answer(&mut self, cadence: Cadence, need: Need, valid_for: Option<Duration>) -> Duration {
-        let settled = self.wait_when_settled(cadence, need, valid_for);
+    fn delay_after_success(
+        &mut self,
+        cadence: Cadence,
+        need: PollConditions,
+        valid_for: Option<Duration>,
+    ) -> Duration {
+        let settled = self.steady_state_delay(cadence, need, valid_for);
         if !need.forming {
-            self.forming = 0;
+            self.forming_polls = 0;
             return settled;
         }
-        self.forming = self.forming.saturating_add(1);
-        let backoff = Backoff::new(cadence.floor, LONGEST_WHILE_FORMING);
-        backoff.wait(self.forming, &mut self.rng).min(settled).max(cadence.floor)
+        self.forming_polls = self.forming_polls.saturating_add(1);
+        let backoff = Backoff::new(cadence.floor, MAX_FORMING_INTERVAL);
+        backoff.wait(self.forming_polls, &mut self.rng).min(settled).max(cadence.floor)
     }
 
-    fn wait_when_settled(&mut self, cadence: Cadence, need: Need, valid_for: Option<Duration>) -> Duration {
+    fn steady_state_delay(
+        &mut self,
+        cadence: Cadence,
+        need: PollConditions,
+        valid_for: Option<Duration>,
+    ) -> Duration {
         // Each of N members polls once per N intervals on average, so the cluster polls about once per interval.
-        let interval =
-            if cadence.rationed { cadence.settled.saturating_mul(need.sharing) } else { cadence.settled };
+        let interval = if cadence.rationed {
+            cadence.settled.saturating_mul(need.active_members)
+        } else {
+            cadence.settled
+        };
         let jittered = interval.mul_f64(self.rng.random_range(0.5..1.5));
         match valid_for {
-            Some(valid) if !cadence.rationed => jittered.min(valid.max(SHORTEST_VALIDITY)).max(cadence.floor),
+            Some(valid) if !cadence.rationed => jittered.min(valid.max(MIN_TTL)).max(cadence.floor),
             _ => jittered,
         }
     }
 
-    fn note_answer(&self, addrs: &[SocketAddr], warnings: &[String]) {
+    fn log_seeds(&self, addrs: &[SocketAddr], warnings: &[String]) {
         let (provider, spec) = (self.report.provider, &self.report.spec);
         if self.report.answered.is_none() || self.report.error.is_some() || self.report.addrs != addrs {
             tracing::info!(provider, spec, ?addrs, "seeds");
@@ -215,7 +229,7 @@ impl Source {
     }
 
     /// Logs a failure once, not at every poll.
-    fn note_failure(&self, error: &DiscoverError) {
+    fn log_failure(&self, error: &DiscoverError) {
         let (provider, spec, message) = (self.report.provider, &self.report.spec, &error.message);
         if self.report.error.as_ref() == Some(message) {
             tracing::debug!(provider, spec, message, "the provider still fails");
@@ -239,17 +253,17 @@ fn now() -> Instant {
 mod tests {
     use super::*;
 
-    fn waits(spec: &str, valid_for: Option<Duration>, need: Need) -> Vec<Duration> {
+    fn waits(spec: &str, valid_for: Option<Duration>, need: PollConditions) -> Vec<Duration> {
         let spec: chronik_providers::Spec = chronik_providers::Spec::parse(spec).unwrap();
         let provider = spec.connect(7946).unwrap();
         let cadence = provider.cadence();
-        let mut source = Source::new(0, spec.provider(), spec.to_string(), provider, 1);
-        (0..1_000).map(|_| source.wait_after_answer(cadence, need, valid_for)).collect()
+        let mut source = ProviderPoller::new(0, spec.provider(), spec.to_string(), provider, 1);
+        (0..1_000).map(|_| source.delay_after_success(cadence, need, valid_for)).collect()
     }
 
     #[test]
-    fn below_expect_it_asks_at_least_as_often_as_when_settled() {
-        let need = Need { forming: true, sharing: 3 };
+    fn polls_at_least_as_often_while_forming_as_in_steady_state() {
+        let need = PollConditions { forming: true, active_members: 3 };
         // A static list's steady-state interval is 15 to 45 s, capped by the result's TTL.
         let waits = |valid_for| waits("10.0.0.1", valid_for, need);
         assert!(waits(None).iter().all(|wait| *wait <= Duration::from_secs(45)));

@@ -8,7 +8,7 @@ use sd_notify::NotifyState;
 
 /// The shortest watchdog period that [`ServiceManager::tell`] supports. It needs two keep-alives per period, and the
 /// event loop sends one per second.
-const SHORTEST_WATCHDOG: Duration = Duration::from_secs(2);
+const MIN_WATCHDOG_PERIOD: Duration = Duration::from_secs(2);
 
 /// Sends the service manager a status text that says what startup is waiting for, and extends the startup timeout.
 pub fn ask_for_time(words: &str, time: Duration) {
@@ -21,15 +21,15 @@ pub fn ask_for_time(words: &str, time: Duration) {
 #[derive(Debug, Default)]
 pub struct ServiceManager {
     /// False if the agent is embedded in another program.
-    there: bool,
+    is_enabled: bool,
     /// True if the service manager expects watchdog keep-alives.
     watchdog: bool,
-    said: Said,
+    last_sent: NotifiedState,
 }
 
 /// The last state that was sent.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-enum Said {
+enum NotifiedState {
     #[default]
     Nothing,
     Ready,
@@ -50,34 +50,34 @@ impl ServiceManager {
     /// for its host program, so it uses `Default` instead, which sends nothing.
     pub fn of_this_process() -> Self {
         let watchdog = sd_notify::watchdog_enabled();
-        if let Some(period) = watchdog.filter(|period| *period < SHORTEST_WATCHDOG) {
-            tracing::warn!(?period, least = ?SHORTEST_WATCHDOG, "the watchdog timeout is too short; raise WatchdogSec");
+        if let Some(period) = watchdog.filter(|period| *period < MIN_WATCHDOG_PERIOD) {
+            tracing::warn!(?period, least = ?MIN_WATCHDOG_PERIOD, "the watchdog timeout is too short; raise WatchdogSec");
         }
-        Self { there: true, watchdog: watchdog.is_some(), said: Said::Nothing }
+        Self { is_enabled: true, watchdog: watchdog.is_some(), last_sent: NotifiedState::Nothing }
     }
 
     /// Sends the stage if it has changed, and a watchdog keep-alive if enabled. The event loop calls this about once a
     /// second.
     pub fn tell(&mut self, stage: Stage) {
-        if !self.there {
+        if !self.is_enabled {
             return;
         }
         let now = match stage {
-            Stage::Running => Said::Ready,
-            Stage::Stopping => Said::Stopping,
+            Stage::Running => NotifiedState::Ready,
+            Stage::Stopping => NotifiedState::Stopping,
         };
         let news = match now {
-            Said::Stopping => NotifyState::Stopping,
-            Said::Nothing | Said::Ready => NotifyState::Ready,
+            NotifiedState::Stopping => NotifyState::Stopping,
+            NotifiedState::Nothing | NotifiedState::Ready => NotifyState::Ready,
         };
         let mut states = Vec::with_capacity(2);
-        if self.said != now {
+        if self.last_sent != now {
             states.push(news);
         }
         if self.watchdog {
             states.push(NotifyState::Watchdog);
         }
-        self.said = now;
+        self.last_sent = now;
         if states.is_empty() {
             return;
         }

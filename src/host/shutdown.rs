@@ -11,7 +11,7 @@ use tokio::{
 /// Window in which repeated signals count as one stop request. `timeout`, wrappers that forward Ctrl-C, and some
 /// supervisors signal both the process and its group within a few milliseconds. A person who presses Ctrl-C twice takes
 /// longer.
-const ONE_STOP: Duration = Duration::from_millis(300);
+const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_millis(300);
 
 /// A listener for SIGTERM and SIGINT, active from its creation.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ impl Signals {
 
     /// Waits for a second stop request, ignoring duplicates that arrive just after the first signal.
     pub async fn next_stop(&mut self) {
-        let same = sleep(ONE_STOP);
+        let same = sleep(DUPLICATE_SIGNAL_WINDOW);
         tokio::pin!(same);
         loop {
             tokio::select! {
@@ -55,9 +55,9 @@ impl Signals {
 
 /// A SIGHUP listener for a task that reloads something.
 #[derive(Debug)]
-pub(crate) struct Hangups(Option<Signal>);
+pub(crate) struct SighupListener(Option<Signal>);
 
-impl Hangups {
+impl SighupListener {
     /// Starts listening for SIGHUP. On failure, logs a warning that includes `left`, the remaining way to reload.
     pub(crate) fn catch(left: &str) -> Self {
         let caught = signal(SignalKind::hangup());

@@ -17,7 +17,7 @@ use crate::descriptors;
 
 /// TCP maximum segment size: the minimum IPv6 MTU (1280) less 60 bytes of headers. Datagrams are limited for the same
 /// reason: a tunnel that silently drops larger packets would let members probe each other but never sync their state.
-pub(crate) const SEGMENT: u32 = 1_220;
+pub(crate) const TCP_MSS: u32 = 1_220;
 /// Requested size of the UDP receive buffer; the kernel doubles it for bookkeeping. It holds 1,365 small datagrams. The
 /// default holds 277, which is only 3 ms of a flood of 100,000 per second, less than the scheduling delay on a busy
 /// CPU. A much larger buffer would delay probe responses during a flood.
@@ -46,13 +46,13 @@ fn remedy(error: &io::Error) -> &'static str {
 /// Fails if either bind fails, and names the address and protocol.
 pub fn try_bind(addr: SocketAddr) -> Result<(), BindError> {
     for (protocol, kind) in [("TCP", Type::STREAM), ("UDP", Type::DGRAM)] {
-        try_one(addr, kind).map_err(|error| BindError { addr, protocol, error })?;
+        try_bind_socket(addr, kind).map_err(|error| BindError { addr, protocol, error })?;
     }
     Ok(())
 }
 
 /// Test-binds one socket. Fails if the address is in use or does not belong to this host.
-pub(crate) fn try_one(addr: SocketAddr, kind: Type) -> io::Result<()> {
+pub(crate) fn try_bind_socket(addr: SocketAddr, kind: Type) -> io::Result<()> {
     let socket = Socket::new(Domain::for_address(addr), kind, None)?;
     // `SO_REUSEADDR` lets concurrent checks share the address, but still conflicts with a running agent.
     socket.set_reuse_address(true)?;
@@ -77,7 +77,7 @@ pub struct Sockets {
 pub async fn bind(addr: SocketAddr) -> Result<Sockets, BindError> {
     let failed = |protocol| move |error| BindError { addr, protocol, error };
     let tcp = TcpListener::bind(addr).await.map_err(failed("TCP"))?;
-    SockRef::from(&tcp).set_tcp_mss(SEGMENT).map_err(failed("TCP"))?;
+    SockRef::from(&tcp).set_tcp_mss(TCP_MSS).map_err(failed("TCP"))?;
     let bound = tcp.local_addr().map_err(failed("TCP"))?;
     let datagrams = Datagrams::bind(bound).map_err(failed("UDP"))?;
     Ok(Sockets { datagrams, tcp, addr: bound })
@@ -93,7 +93,7 @@ impl Datagrams {
         let socket = UdpSocket::bind(addr)?;
         socket.set_nonblocking(true)?;
         enlarge_buffer(&socket);
-        descriptors::watch(socket).map(Self)
+        descriptors::register_readable(socket).map(Self)
     }
 
     /// Waits until a datagram may be available.

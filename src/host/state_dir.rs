@@ -26,9 +26,9 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::error::StateError;
 use self::{
-    home::{Home, Place},
+    home::{DirFingerprint, DirLocations},
     modes::{DIR_MODE, FILE_MODE},
-    record::{Unsealed, seal, unseal},
+    record::{DecodedRecordFile, decode_record, encode_record},
 };
 use super::durable;
 pub use crate::bootstrap::NodeRecord;
@@ -52,7 +52,7 @@ impl StateDir {
             .mode(DIR_MODE)
             .create(path)
             .map_err(failed("make the directory"))?;
-        modes::tighten(path)?;
+        modes::restrict_permissions(path)?;
         let mut lock = OpenOptions::new()
             .read(true)
             .write(true)
@@ -111,9 +111,9 @@ impl StateDir {
     /// treated as a first start.
     pub fn node(&self) -> Result<Option<NodeRecord>, StateError> {
         match self.load("node")? {
-            Some(Unsealed::Present(record)) => Ok(Some(record)),
-            Some(Unsealed::Former(json)) if former::is_blank(&json) => Ok(None),
-            Some(Unsealed::Former(_)) => Err(StateError::Former { path: self.file("node") }),
+            Some(DecodedRecordFile::Current(record)) => Ok(Some(record)),
+            Some(DecodedRecordFile::Legacy(json)) if former::is_empty_record(&json) => Ok(None),
+            Some(DecodedRecordFile::Legacy(_)) => Err(StateError::Former { path: self.file("node") }),
             None => Ok(None),
         }
     }
@@ -134,8 +134,8 @@ impl StateDir {
             None
         });
         match peers {
-            Some(Unsealed::Present(peers)) => peers,
-            Some(Unsealed::Former(json)) => serde_json::from_slice(&json).unwrap_or_default(),
+            Some(DecodedRecordFile::Current(peers)) => peers,
+            Some(DecodedRecordFile::Legacy(json)) => serde_json::from_slice(&json).unwrap_or_default(),
             None => Vec::new(),
         }
     }
@@ -149,20 +149,20 @@ impl StateDir {
     }
 
     /// Returns the directory's current and recorded locations (machine and inode), which differ if it was copied.
-    pub(crate) fn place(&self) -> Place {
+    pub(crate) fn locations(&self) -> DirLocations {
         let noted = match self.load("home") {
-            Ok(Some(Unsealed::Present(home))) => Some(home),
-            Ok(Some(Unsealed::Former(_)) | None) | Err(_) => None,
+            Ok(Some(DecodedRecordFile::Current(home))) => Some(home),
+            Ok(Some(DecodedRecordFile::Legacy(_)) | None) | Err(_) => None,
         };
-        Place { noted, here: Home::of(&self.path) }
+        DirLocations { recorded: noted, current: DirFingerprint::of(&self.path) }
     }
 
     /// Records the directory's current location. A failure is only logged, because it merely prevents detecting a copy.
-    pub(crate) fn settle(&self, Place { noted, here }: Place) {
+    pub(crate) fn record_location(&self, DirLocations { recorded: noted, current: here }: DirLocations) {
         let kept = match here {
             Ok(here) if noted.as_ref() == Some(&here) => Ok(()),
             // No sync is needed: a torn file is simply ignored.
-            Ok(here) => fs::write(self.file("home"), seal(&here)),
+            Ok(here) => fs::write(self.file("home"), encode_record(&here)),
             Err(error) => Err(error),
         };
         if let Err(error) = kept {
@@ -177,7 +177,7 @@ impl StateDir {
         self.path.join(name).with_extension("json")
     }
 
-    fn load<T: DeserializeOwned>(&self, name: &str) -> Result<Option<Unsealed<T>>, StateError> {
+    fn load<T: DeserializeOwned>(&self, name: &str) -> Result<Option<DecodedRecordFile<T>>, StateError> {
         let path = self.file(name);
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
@@ -186,12 +186,12 @@ impl StateDir {
                 return Err(StateError::Io { path, action: "read it", error });
             }
         };
-        unseal(&bytes).map(Some).map_err(|problem| StateError::Damaged { path, problem })
+        decode_record(&bytes).map(Some).map_err(|problem| StateError::Damaged { path, problem })
     }
 
     fn store<T: Serialize>(&self, name: &str, record: &T) -> Result<(), StateError> {
         let path = self.file(name);
-        durable::replace(&path, &seal(record), FILE_MODE).map_err(|error| StateError::Io {
+        durable::replace(&path, &encode_record(record), FILE_MODE).map_err(|error| StateError::Io {
             path,
             action: "write it",
             error,
@@ -207,7 +207,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        bootstrap::FoundingRecord,
+        bootstrap::BootstrapRecord,
         node::Epoch,
         signing::{KEY_LEN, NodeKey},
     };
@@ -231,12 +231,12 @@ mod tests {
     fn record() -> NodeRecord {
         NodeRecord {
             epoch: Epoch(7),
-            founding: FoundingRecord::blank(NodeKey::new(&Zeroizing::new([1; KEY_LEN]))),
+            founding: BootstrapRecord::blank(NodeKey::new(&Zeroizing::new([1; KEY_LEN]))),
         }
     }
 
     #[test]
-    fn a_record_is_read_as_written() {
+    fn record_round_trips() {
         let scratch = Scratch::new("read");
         let dir = StateDir::open(&scratch.0).unwrap();
         assert_eq!(dir.node().unwrap(), None, "a first start");
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_agent_is_told_who_has_the_directory() {
+    fn lock_error_names_holding_process() {
         let scratch = Scratch::new("lock");
         let first = StateDir::open(&scratch.0).unwrap();
         let error = StateDir::open(&scratch.0).unwrap_err().to_string();
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_record_is_reported_and_never_taken_for_a_first_start() {
+    fn corrupt_record_is_an_error_not_a_first_start() {
         let scratch = Scratch::new("damaged");
         let dir = StateDir::open(&scratch.0).unwrap();
         dir.keep_node(&record()).unwrap();
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_cannot_be_made_names_the_path_and_the_remedy() {
+    fn create_error_names_path_and_fix() {
         let error = StateDir::open(Path::new("/proc/nowhere")).unwrap_err().to_string();
         assert!(error.starts_with("--state-dir /proc/nowhere: cannot make the directory: "), "{error}");
         assert!(error.ends_with("give the agent's user a directory it may write to"), "{error}");
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_others_could_read_is_closed() {
+    fn restricts_permissions_of_world_readable_directory() {
         let scratch = Scratch::new("wide");
         fs::create_dir(&scratch.0).unwrap();
         fs::write(scratch.0.join("node.json"), "").unwrap();
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_other_things_is_left_as_it_is_and_refused() {
+    fn rejects_open_directory_with_unrelated_files_without_changing_it() {
         let scratch = Scratch::new("other");
         fs::create_dir(&scratch.0).unwrap();
         fs::set_permissions(&scratch.0, fs::Permissions::from_mode(0o755)).unwrap();

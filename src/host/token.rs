@@ -9,13 +9,13 @@ use std::{
 use chronik_providers::text;
 use subtle::ConstantTimeEq as _;
 
-use super::private_file::{self, Fault, MOUNTED, Owner};
+use super::private_file::{self, AllowedOwner, KUBERNETES_MODE_HINT, PrivateFileError};
 
 /// Minimum token length. 128 bits take 22 characters in base64, but 16 characters of any usual alphabet already make
 /// guessing through the local API infeasible.
-const SHORTEST: usize = 16;
+const MIN_LEN: usize = 16;
 /// Maximum token length, which fits easily into a request header.
-const LONGEST: usize = 512;
+const MAX_LEN: usize = 512;
 
 /// The bearer token that authorises API requests, sent in the `Authorization` header.
 #[derive(Clone)]
@@ -37,7 +37,7 @@ impl Token {
     /// # Errors
     /// Fails if the file is unreadable, accessible to other users or owned by another user, or if the token is invalid.
     pub fn read(path: &Path) -> Result<Self, TokenError> {
-        Self::read_from(path, Owner::OursOrRoot)
+        Self::read_from(path, AllowedOwner::CurrentUserOrRoot)
     }
 
     /// Reads the token file for use by an API client, which may have access through the agent's group.
@@ -45,20 +45,20 @@ impl Token {
     /// # Errors
     /// As for [`Token::read`], except that the owner is not checked.
     pub(crate) fn read_shared(path: &Path) -> Result<Self, TokenError> {
-        Self::read_from(path, Owner::Anybody)
+        Self::read_from(path, AllowedOwner::Any)
     }
 
-    fn read_from(path: &Path, owner: Owner) -> Result<Self, TokenError> {
+    fn read_from(path: &Path, owner: AllowedOwner) -> Result<Self, TokenError> {
         let fault = |problem: String| TokenError { path: path.to_owned(), problem };
         let unreadable = |error: io::Error| {
             fault(format!("cannot be read: {error}; specify a file that contains the token on one line"))
         };
         let bytes = private_file::read(path, owner).map_err(|refused| match refused {
-            Fault::Io(error) => unreadable(error),
-            Fault::Open { mode } => {
-                fault(format!("others can read or change it (mode {mode:04o}): chmod 640 or 600; {MOUNTED}"))
-            }
-            Fault::Foreign { owner, user } => fault(format!(
+            PrivateFileError::Io(error) => unreadable(error),
+            PrivateFileError::TooPermissive { mode } => fault(format!(
+                "others can read or change it (mode {mode:04o}): chmod 640 or 600; {KUBERNETES_MODE_HINT}"
+            )),
+            PrivateFileError::WrongOwner { owner, user } => fault(format!(
                 "it belongs to user {owner}, and this agent runs as user {user}: chown {user} {}",
                 path.display()
             )),
@@ -69,11 +69,11 @@ impl Token {
     fn parse(text: &str) -> Result<Self, String> {
         let line = text.trim();
         let remedy = "make one with `openssl rand -hex 32`";
-        if line.len() > LONGEST || line.contains('\n') {
-            return Err(format!("holds more than one line of at most {LONGEST} characters: {remedy}"));
+        if line.len() > MAX_LEN || line.contains('\n') {
+            return Err(format!("holds more than one line of at most {MAX_LEN} characters: {remedy}"));
         }
-        if line.len() < SHORTEST {
-            return Err(format!("holds less than {SHORTEST} characters: {remedy}"));
+        if line.len() < MIN_LEN {
+            return Err(format!("holds less than {MIN_LEN} characters: {remedy}"));
         }
         // RFC 6750 allows these characters in a bearer token.
         if !line.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte)) {
@@ -89,7 +89,7 @@ impl Token {
 
     /// Returns true if an `Authorization` header contains this token. The comparison is constant-time, so it leaks only
     /// the length.
-    pub(crate) fn is_in(&self, authorization: &[u8]) -> bool {
+    pub(crate) fn matches_header(&self, authorization: &[u8]) -> bool {
         let Some((scheme, given)) = authorization.split_at_checked("Bearer ".len()) else {
             return false;
         };
@@ -108,11 +108,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_one_line_of_enough_plain_characters() {
+    fn validates_token_format_and_matches_bearer_header() {
         let token = Token::parse("0123456789abcdef\n").unwrap();
         assert_eq!(format!("{token:?}"), "<redacted>");
         for header in ["Bearer 0123456789abcdef", "bearer 0123456789abcdef"] {
-            assert!(token.is_in(header.as_bytes()), "{header}");
+            assert!(token.matches_header(header.as_bytes()), "{header}");
         }
         for header in [
             "",
@@ -122,7 +122,7 @@ mod tests {
             "Bearer 0123456789abcdef0",
             "Basic 0123456789abcdef",
         ] {
-            assert!(!token.is_in(header.as_bytes()), "{header}");
+            assert!(!token.matches_header(header.as_bytes()), "{header}");
         }
         for (text, expected) in [
             ("", "holds less than 16 characters: make one with `openssl rand -hex 32`"),
@@ -139,7 +139,7 @@ mod tests {
             assert_eq!(Token::parse(text).unwrap_err(), expected, "{text:?}");
         }
         assert!(
-            Token::parse(&"a".repeat(LONGEST)).is_ok() && Token::parse(&"a".repeat(LONGEST + 1)).is_err()
+            Token::parse(&"a".repeat(MAX_LEN)).is_ok() && Token::parse(&"a".repeat(MAX_LEN + 1)).is_err()
         );
     }
 }

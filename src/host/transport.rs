@@ -20,42 +20,42 @@ use tokio::{
 };
 
 use crate::{
-    accepting::{AcceptFailures, Crowd},
-    budget::{Budget, Held, Short, Use},
+    accepting::{AcceptFailures, EvictionQueue},
+    budget::{Quota, QuotaRejection, QuotaReservation, QuotaUsage},
     descriptors,
-    gossip::{Dial, ExchangeId, NoAnswer},
-    hindrance::Hindrances,
-    sockets::SEGMENT,
+    gossip::{Dial, DialError, ExchangeId},
+    hindrance::SendErrorLog,
+    sockets::TCP_MSS,
     wire::{Gate, LONG_FRAME, MAX_FRAME, PacketId},
 };
 
 pub use crate::compat::transport::*;
 
 /// Timeout for a whole request and response. The state of 10,000 members is under 10 MB.
-const EXCHANGE_WITHIN: Duration = Duration::from_secs(10);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of incoming connections. At the limit, a new one evicts the oldest that has not sent a request yet.
 /// Together with outgoing connections and API clients, this stays below 256 file descriptors.
 const MAX_ACCEPTED: usize = 64;
 /// Maximum number of incoming connections from one source. A member needs one or two at a time, for milliseconds. One
 /// address, even a NAT gateway, is thus held to less than half of the total and cannot starve the others.
-const MAX_OF_ONE: usize = 24;
+const MAX_ACCEPTED_PER_SOURCE: usize = 24;
 /// Divisor that limits incoming connections to a quarter of the file descriptor limit, leaving the rest for the API and
 /// the state directory.
-const STREAM_SHARE: u64 = 4;
+const FD_LIMIT_DIVISOR: u64 = 4;
 /// Memory quota in bytes for all incoming requests and responses, excluding the first part of each frame. It fits one
 /// frame of maximum size, which is the per-source limit, plus the concurrent traffic of a cluster of thousands.
-const FRAMES: usize = 5 * MAX_FRAME / 4;
+const FRAME_QUOTA_BYTES: usize = 5 * MAX_FRAME / 4;
 /// Memory quota in bytes for responses that peers have not read yet. One source may use up to one frame of maximum
 /// size.
-const ANSWERS: usize = 5 * MAX_FRAME / 4;
+const RESPONSE_QUOTA_BYTES: usize = 5 * MAX_FRAME / 4;
 /// Length of a frame's first part, which is exempt from the memory quotas. With encryption enabled, no more than this
 /// is read from a peer that has no valid key.
-const FREE: usize = LONG_FRAME;
+const UNMETERED_BYTES: usize = LONG_FRAME;
 /// Chunk size for reading and writing the rest of a frame. The task yields after each chunk, because a fast peer would
 /// otherwise starve other tasks such as the API.
-const PIECE: usize = 64 << 10;
+const CHUNK_SIZE: usize = 64 << 10;
 /// Timeout for one chunk. A peer slower than 64 KB per second is disconnected, which frees its quota.
-const PIECE_WITHIN: Duration = Duration::from_secs(1);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A received frame. A large frame gets its own memory mapping, which is returned to the system once it is handled,
 /// because frames of varying sizes would fragment the heap.
@@ -85,78 +85,78 @@ pub struct Request {
     /// The request frame.
     pub frame: Frame,
     /// The channel for the response; dropped if there is none.
-    pub reply: oneshot::Sender<Answer>,
+    pub reply: oneshot::Sender<TcpResponse>,
     /// The frame's memory reservation, held until the frame is handled.
-    pub(crate) held: Option<Held>,
+    pub(crate) reservation: Option<QuotaReservation>,
 }
 
 /// A response frame, with its memory reservation, which is held until the frame is written.
 #[derive(Debug)]
-pub struct Answer {
+pub struct TcpResponse {
     frame: Bytes,
-    _held: Held,
+    _reservation: QuotaReservation,
 }
 
 /// The result of an outgoing TCP request.
 #[derive(Debug)]
-pub struct Dialled {
+pub struct CompletedDial {
     /// The id of the request.
     pub exchange: ExchangeId,
     /// The response frame, or the reason why there is none.
-    pub answer: Result<Frame, NoAnswer>,
+    pub answer: Result<Frame, DialError>,
     /// The frame's memory reservation, held until the frame is handled.
-    pub(crate) held: Option<Held>,
+    pub(crate) reservation: Option<QuotaReservation>,
 }
 
 /// The quotas on peers' TCP connections and memory use, and the key check that large frames must pass.
 #[derive(Debug, Clone)]
-pub struct Budgets {
+pub struct TransportQuotas {
     gate: Arc<watch::Sender<Gate>>,
-    frames: Arc<Budget>,
-    answers: Arc<Budget>,
-    streams: Arc<Budget>,
-    hindrances: Arc<Hindrances>,
+    frames: Arc<Quota>,
+    responses: Arc<Quota>,
+    streams: Arc<Quota>,
+    send_errors: Arc<SendErrorLog>,
 }
 
-impl Budgets {
+impl TransportQuotas {
     /// Creates the quotas, with nothing reserved.
     pub fn new(gate: Gate) -> Self {
-        let share = usize::try_from(descriptors::allowed() / STREAM_SHARE).unwrap_or(MAX_ACCEPTED);
+        let share = usize::try_from(descriptors::soft_limit() / FD_LIMIT_DIVISOR).unwrap_or(MAX_ACCEPTED);
         Self {
             gate: Arc::new(watch::Sender::new(gate)),
-            frames: Budget::new("frames_bytes", FRAMES, MAX_FRAME),
-            answers: Budget::new("answers_bytes", ANSWERS, MAX_FRAME),
-            streams: Budget::new("streams", share.min(MAX_ACCEPTED), MAX_OF_ONE),
-            hindrances: Arc::default(),
+            frames: Quota::new("frames_bytes", FRAME_QUOTA_BYTES, MAX_FRAME),
+            responses: Quota::new("answers_bytes", RESPONSE_QUOTA_BYTES, MAX_FRAME),
+            streams: Quota::new("streams", share.min(MAX_ACCEPTED), MAX_ACCEPTED_PER_SOURCE),
+            send_errors: Arc::default(),
         }
     }
 
     /// Replaces the key check for large frames, after the keyring has changed.
-    pub(crate) fn change_gate(&self, gate: Gate) {
+    pub(crate) fn set_gate(&self, gate: Gate) {
         self.gate.send_replace(gate);
     }
 
     /// Logs a failed send if this host is the cause.
-    pub(crate) fn note_unsent(&self, to: SocketAddr, error: &io::Error) {
-        self.hindrances.note(to, error);
+    pub(crate) fn log_send_error(&self, to: SocketAddr, error: &io::Error) {
+        self.send_errors.record(to, error);
     }
 
     /// Reserves memory for a response. Returns `None` if the quota for unread responses is exhausted.
-    pub(crate) fn answer(&self, to: IpAddr, frame: Bytes) -> Option<Answer> {
-        let held = self.answers.take(to, frame.len().saturating_sub(FREE)).ok()?;
-        Some(Answer { frame, _held: held })
+    pub(crate) fn reserve_response(&self, to: IpAddr, frame: Bytes) -> Option<TcpResponse> {
+        let held = self.responses.reserve(to, frame.len().saturating_sub(UNMETERED_BYTES)).ok()?;
+        Some(TcpResponse { frame, _reservation: held })
     }
 
     /// Returns the current usage of each quota.
-    pub fn use_now(&self) -> [Use; 3] {
-        [&self.frames, &self.answers, &self.streams].map(|budget| budget.use_now())
+    pub fn use_now(&self) -> [QuotaUsage; 3] {
+        [&self.frames, &self.responses, &self.streams].map(|quota| quota.usage())
     }
 }
 
 /// Accepts TCP connections and forwards their requests to the event loop. Never returns.
-pub async fn accept(listener: TcpListener, requests: mpsc::Sender<Request>, budgets: Budgets) {
+pub async fn accept(listener: TcpListener, requests: mpsc::Sender<Request>, quotas: TransportQuotas) {
     let mut failures = AcceptFailures::default();
-    let (mut streams, mut silent) = (JoinSet::new(), Crowd::default());
+    let (mut streams, mut silent) = (JoinSet::new(), EvictionQueue::default());
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -166,18 +166,18 @@ pub async fn accept(listener: TcpListener, requests: mpsc::Sender<Request>, budg
             }
         };
         while streams.try_join_next().is_some() {}
-        let mut place = budgets.streams.take(from.ip(), 1);
-        while matches!(place, Err(Short::All)) {
-            silent.send_eldest_away();
+        let mut place = quotas.streams.reserve(from.ip(), 1);
+        while matches!(place, Err(QuotaRejection::All)) {
+            silent.evict_oldest();
             streams.join_next().await;
-            place = budgets.streams.take(from.ip(), 1);
+            place = quotas.streams.reserve(from.ip(), 1);
         }
         let Ok(place) = place else { continue };
-        let (requests, budgets, sent_away) = (requests.clone(), budgets.clone(), silent.admit());
+        let (requests, quotas, sent_away) = (requests.clone(), quotas.clone(), silent.register());
         streams.spawn(async move {
             let _place = place;
-            let answered = answer(stream, from, requests, &budgets, sent_away);
-            if let Err(error) = timeout(EXCHANGE_WITHIN, answered).await {
+            let answered = answer(stream, from, requests, &quotas, sent_away);
+            if let Err(error) = timeout(EXCHANGE_TIMEOUT, answered).await {
                 tracing::debug!(%from, %error, "TCP connection timed out");
             }
         });
@@ -188,7 +188,7 @@ async fn answer(
     mut stream: TcpStream,
     from: SocketAddr,
     requests: mpsc::Sender<Request>,
-    budgets: &Budgets,
+    quotas: &TransportQuotas,
     sent_away: oneshot::Receiver<()>,
 ) {
     let begin = async {
@@ -204,7 +204,7 @@ async fn answer(
         return tracing::debug!(%from, "no frame");
     };
     let read = match first {
-        Ok(first) => read_rest(&mut stream, first, length, from.ip(), None, budgets).await,
+        Ok(first) => read_rest(&mut stream, first, length, from.ip(), None, quotas).await,
         Err(error) => Err(error),
     };
     let (frame, held) = match read {
@@ -216,42 +216,42 @@ async fn answer(
         }
     };
     let (reply, answered) = oneshot::channel();
-    if requests.send(Request { from, frame, reply, held }).await.is_err() {
+    if requests.send(Request { from, frame, reply, reservation: held }).await.is_err() {
         return;
     }
-    let Ok(answer) = answered.await else { return };
-    if let Err(error) = write_frame(&mut stream, &answer.frame).await {
+    let Ok(response) = answered.await else { return };
+    if let Err(error) = write_frame(&mut stream, &response.frame).await {
         tracing::debug!(%from, %error, "answer not sent");
     }
 }
 
 /// Connects to a peer, sends the request frame and reads the response. Binds to `source` unless that is unspecified.
-pub async fn dial(dial: Dial, source: IpAddr, budgets: Budgets) -> Dialled {
+pub async fn dial(dial: Dial, source: IpAddr, quotas: TransportQuotas) -> CompletedDial {
     let exchange = async {
         let connected = timeout(dial.connect_within, connect(dial.to, source)).await;
         let mut stream = connected
-            .map_err(|_| NoAnswer::Unreached(dial.connect_within))?
-            .inspect_err(|error| budgets.note_unsent(dial.to, error))
-            .map_err(reason)?;
-        stream.set_nodelay(true).map_err(reason)?;
-        write_frame(&mut stream, &dial.frame).await.map_err(reason)?;
-        let length = stream.read_u32().await.map_err(reason)? as usize;
-        let first = read_first(&mut stream, length).await.map_err(reason)?;
-        read_rest(&mut stream, first, length, dial.to.ip(), dial.stamp, &budgets).await.map_err(reason)
+            .map_err(|_| DialError::Unreached(dial.connect_within))?
+            .inspect_err(|error| quotas.log_send_error(dial.to, error))
+            .map_err(classify_error)?;
+        stream.set_nodelay(true).map_err(classify_error)?;
+        write_frame(&mut stream, &dial.frame).await.map_err(classify_error)?;
+        let length = stream.read_u32().await.map_err(classify_error)? as usize;
+        let first = read_first(&mut stream, length).await.map_err(classify_error)?;
+        read_rest(&mut stream, first, length, dial.to.ip(), dial.stamp, &quotas).await.map_err(classify_error)
     };
-    let answer = timeout(EXCHANGE_WITHIN, exchange).await;
-    let answer = answer.unwrap_or_else(|_| Err(failed(format!("no answer within {EXCHANGE_WITHIN:?}"))));
+    let answer = timeout(EXCHANGE_TIMEOUT, exchange).await;
+    let answer = answer.unwrap_or_else(|_| Err(failed(format!("no answer within {EXCHANGE_TIMEOUT:?}"))));
     let (answer, held) = match answer {
         Ok((frame, held)) => (Ok(frame), held),
         Err(error) => (Err(error), None),
     };
-    Dialled { exchange: dial.exchange, answer, held }
+    CompletedDial { exchange: dial.exchange, answer, reservation: held }
 }
 
 /// Connects from the same IP address that datagrams are sent from, so that firewalls and other members see one host.
 async fn connect(to: SocketAddr, source: IpAddr) -> io::Result<TcpStream> {
     let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    SockRef::from(&socket).set_tcp_mss(SEGMENT)?;
+    SockRef::from(&socket).set_tcp_mss(TCP_MSS)?;
     if !source.is_unspecified() && source.is_ipv4() == to.is_ipv4() {
         socket.bind(SocketAddr::new(source, 0))?;
     }
@@ -259,14 +259,14 @@ async fn connect(to: SocketAddr, source: IpAddr) -> io::Result<TcpStream> {
 }
 
 /// Translates an I/O error into a more helpful reason for the missing response.
-fn reason(error: io::Error) -> NoAnswer {
+fn classify_error(error: io::Error) -> DialError {
     if error.kind() == io::ErrorKind::ConnectionRefused {
-        NoAnswer::Refused
+        DialError::Refused
     } else if matches!(
         error.kind(),
         io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
     ) {
-        NoAnswer::Closed
+        DialError::Closed
     } else if error.kind() == io::ErrorKind::InvalidData {
         failed("the response is not gossip: use the peer's --bind port, not its --http port")
     } else {
@@ -274,17 +274,17 @@ fn reason(error: io::Error) -> NoAnswer {
     }
 }
 
-fn failed(why: impl Into<String>) -> NoAnswer {
-    NoAnswer::Failed(why.into())
+fn failed(why: impl Into<String>) -> DialError {
+    DialError::Failed(why.into())
 }
 
 async fn write_frame(stream: &mut TcpStream, frame: &[u8]) -> io::Result<()> {
     let length = u32::try_from(frame.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
-    let (first, rest) = frame.split_at(frame.len().min(FREE));
+    let (first, rest) = frame.split_at(frame.len().min(UNMETERED_BYTES));
     // Use a single write, so that a short frame is one packet.
     stream.write_all(&[&length.to_be_bytes(), first].concat()).await?;
-    for piece in rest.chunks(PIECE) {
-        timeout(PIECE_WITHIN, stream.write_all(piece)).await??;
+    for piece in rest.chunks(CHUNK_SIZE) {
+        timeout(CHUNK_TIMEOUT, stream.write_all(piece)).await??;
         yield_now().await;
     }
     Ok(())
@@ -295,7 +295,7 @@ async fn read_first(stream: &mut TcpStream, length: usize) -> io::Result<Vec<u8>
     if length > MAX_FRAME {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "frame too long"));
     }
-    let mut first = vec![0; length.min(FREE)];
+    let mut first = vec![0; length.min(UNMETERED_BYTES)];
     stream.read_exact(&mut first).await?;
     Ok(first)
 }
@@ -309,22 +309,22 @@ async fn read_rest(
     length: usize,
     from: IpAddr,
     request: Option<PacketId>,
-    budgets: &Budgets,
-) -> io::Result<(Frame, Option<Held>)> {
-    if first.len() == length || !budgets.gate.borrow().admits(&first, length, request) {
+    quotas: &TransportQuotas,
+) -> io::Result<(Frame, Option<QuotaReservation>)> {
+    if first.len() == length || !quotas.gate.borrow().admits(&first, length, request) {
         return Ok((Frame::Short(first), None));
     }
     let mut frame = MmapMut::map_anon(length)?;
     let (begin, rest) = frame.split_at_mut(first.len());
     begin.copy_from_slice(&first);
-    let mut held = None::<Held>;
-    for piece in rest.chunks_mut(PIECE) {
+    let mut held = None::<QuotaReservation>;
+    for piece in rest.chunks_mut(CHUNK_SIZE) {
         let taken = match &mut held {
             Some(held) => held.grow(from, piece.len()),
-            None => budgets.frames.take(from, piece.len()).map(|taken| held = Some(taken)),
+            None => quotas.frames.reserve(from, piece.len()).map(|taken| held = Some(taken)),
         };
         taken.map_err(|short| io::Error::other(format!("frame exceeds the memory quota: {short:?}")))?;
-        timeout(PIECE_WITHIN, stream.read_exact(piece)).await??;
+        timeout(CHUNK_TIMEOUT, stream.read_exact(piece)).await??;
         yield_now().await;
     }
     Ok((Frame::Long(frame), held))

@@ -17,19 +17,19 @@ use std::{
 use crate::log::Log;
 
 /// Interval between checks. The event loop sends a heartbeat at least once a second.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of consecutive checks without a heartbeat after which the event loop counts as stalled. This is less than the
 /// systemd unit's 10 s watchdog timeout, so that the agent can log the cause. Counting checks instead of time means
 /// that a pause of the whole process or host does not trigger it.
-const LOOKS: u32 = 8;
+const MAX_MISSED_CHECKS: u32 = 8;
 /// Time allowed for the final log line; logging itself may be what blocks.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const FINAL_LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A task's heartbeat counter. Dropping it signals to the watchdog that the task has ended.
 #[derive(Debug, Default)]
-pub(crate) struct Pulse(Arc<AtomicU64>);
+pub(crate) struct WatchdogHeartbeat(Arc<AtomicU64>);
 
-impl Pulse {
+impl WatchdogHeartbeat {
     /// Records one heartbeat. The event loop calls this on each iteration.
     pub(crate) fn beat(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
@@ -38,34 +38,34 @@ impl Pulse {
 
 /// The watchdog's state between checks.
 #[derive(Debug, Default)]
-struct Watcher {
+struct StallDetector {
     /// The heartbeat count at the last check.
     beats: u64,
     /// Number of checks since the heartbeat count last changed.
-    looks_without_beat: u32,
+    missed_checks: u32,
 }
 
 /// The result of one watchdog check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Found {
+enum StallCheck {
     Alive,
-    StandsStill,
+    Stalled,
 }
 
 /// The reason why the watchdog stopped monitoring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum End {
-    StandsStill,
+enum WatchdogExit {
+    Stalled,
     /// The task ended and dropped its heartbeat counter.
-    Ended,
+    TaskEnded,
 }
 
-impl Watcher {
+impl StallDetector {
     /// Compares the heartbeat count with the previous check, and returns whether the task is stalled.
-    fn look(&mut self, beats: u64) -> Found {
-        self.looks_without_beat = if beats == self.beats { self.looks_without_beat + 1 } else { 0 };
+    fn check(&mut self, beats: u64) -> StallCheck {
+        self.missed_checks = if beats == self.beats { self.missed_checks + 1 } else { 0 };
         self.beats = beats;
-        if self.looks_without_beat < LOOKS { Found::Alive } else { Found::StandsStill }
+        if self.missed_checks < MAX_MISSED_CHECKS { StallCheck::Alive } else { StallCheck::Stalled }
     }
 }
 
@@ -74,35 +74,35 @@ impl Watcher {
 ///
 /// # Errors
 /// Fails if the thread cannot be spawned.
-pub(crate) fn watch(pulse: &Pulse, log: Log) -> io::Result<()> {
+pub(crate) fn watch(pulse: &WatchdogHeartbeat, log: Log) -> io::Result<()> {
     let pulse = Arc::downgrade(&pulse.0);
     thread::Builder::new().name("watchdog".to_owned()).spawn(move || {
-        if await_end(&pulse) == End::StandsStill {
-            give_up(log);
+        if monitor_heartbeat(&pulse) == WatchdogExit::Stalled {
+            log_and_exit(log);
         }
     })?;
     Ok(())
 }
 
 /// Checks the heartbeat periodically until the task stalls or ends.
-fn await_end(pulse: &Weak<AtomicU64>) -> End {
-    let mut watcher = Watcher::default();
+fn monitor_heartbeat(pulse: &Weak<AtomicU64>) -> WatchdogExit {
+    let mut watcher = StallDetector::default();
     // Nothing is ever sent: this only waits for a bounded time.
     let (_never, wait) = mpsc::sync_channel::<()>(0);
     loop {
-        wait.recv_timeout(LOOK_EVERY).ok();
-        let Some(pulse) = pulse.upgrade() else { return End::Ended };
-        if watcher.look(pulse.load(Ordering::Relaxed)) == Found::StandsStill {
-            return End::StandsStill;
+        wait.recv_timeout(CHECK_INTERVAL).ok();
+        let Some(pulse) = pulse.upgrade() else { return WatchdogExit::TaskEnded };
+        if watcher.check(pulse.load(Ordering::Relaxed)) == StallCheck::Stalled {
+            return WatchdogExit::Stalled;
         }
     }
 }
 
-fn give_up(log: Log) {
+fn log_and_exit(log: Log) {
     let (logged, wait) = mpsc::sync_channel(1);
     let last_words = move || {
         tracing::error!(
-            "the agent's event loop has been stalled for {LOOKS} s, possibly on an unresponsive disk: exiting so that \
+            "the agent's event loop has been stalled for {MAX_MISSED_CHECKS} s, possibly on an unresponsive disk: exiting so that \
              it can be restarted"
         );
         // The log thread writes the line, and would be killed by the exit, so wait for it.
@@ -111,7 +111,7 @@ fn give_up(log: Log) {
     };
     // If the thread cannot be spawned, exit without logging.
     thread::Builder::new().spawn(last_words).ok();
-    wait.recv_timeout(LAST_WORDS).ok();
+    wait.recv_timeout(FINAL_LOG_TIMEOUT).ok();
     std::process::exit(1);
 }
 
@@ -120,20 +120,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_that_comes_round_is_alive_and_one_that_does_not_is_not() {
-        let mut watcher = Watcher::default();
-        assert!((1..100).all(|beats| watcher.look(beats) == Found::Alive));
-        assert!((1..LOOKS).all(|_| watcher.look(99) == Found::Alive));
-        assert_eq!(watcher.look(100), Found::Alive, "at the last moment");
-        assert!((1..LOOKS).all(|_| watcher.look(100) == Found::Alive));
-        assert_eq!(watcher.look(100), Found::StandsStill);
+    fn detects_stall_only_after_consecutive_missed_heartbeats() {
+        let mut watcher = StallDetector::default();
+        assert!((1..100).all(|beats| watcher.check(beats) == StallCheck::Alive));
+        assert!((1..MAX_MISSED_CHECKS).all(|_| watcher.check(99) == StallCheck::Alive));
+        assert_eq!(watcher.check(100), StallCheck::Alive, "at the last moment");
+        assert!((1..MAX_MISSED_CHECKS).all(|_| watcher.check(100) == StallCheck::Alive));
+        assert_eq!(watcher.check(100), StallCheck::Stalled);
     }
 
     #[test]
-    fn a_task_that_has_ended_is_watched_no_more() {
-        let pulse = Pulse::default();
+    fn stops_monitoring_when_task_ends() {
+        let pulse = WatchdogHeartbeat::default();
         let watched = Arc::downgrade(&pulse.0);
         drop(pulse);
-        assert_eq!(await_end(&watched), End::Ended);
+        assert_eq!(monitor_heartbeat(&watched), WatchdogExit::TaskEnded);
     }
 }

@@ -7,8 +7,8 @@ use axum::{
 };
 
 use super::{
-    answer::{Answer, time},
-    bounds::{BODY_MAX, HEAD_MAX, HEADERS_MAX, WAIT_MAX},
+    answer::{IndexedResponse, to_timestamp},
+    bounds::{MAX_BODY_BYTES, MAX_HEAD_BYTES, MAX_HEADERS, MAX_LONG_POLL_WAIT},
     founding,
     json::json,
     local_server,
@@ -24,19 +24,19 @@ fn index(snapshot: &Snapshot) -> u64 {
     snapshot.membership.index
 }
 
-pub(super) async fn myself(
+pub(super) async fn get_self(
     State(api): State<Api>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let query = Query::of(&uri, &[])?;
+    let query = Query::parse(&uri, &[])?;
     let snapshot = api.snapshot(&query, index).await?;
     let about = &snapshot.about;
     let config = &api.shared.configuration.now().config;
     let member = snapshot.myself();
-    let server = local_server::attested(&api.shared.last_report, &snapshot);
+    let server = local_server::to_api_server(&api.shared.last_report, &snapshot);
     let up = u8::from(server.as_ref().is_some_and(|server| server.up == Some(true)));
-    let myself = api::Myself {
+    let myself = api::LocalAgentInfo {
         index: index(&snapshot),
         cluster: about.cluster.clone(),
         id: about.id,
@@ -49,12 +49,12 @@ pub(super) async fn myself(
         tags: config.tags.clone(),
         endpoints: member.map(|member| member.endpoints.clone()).unwrap_or_default(),
         epoch: about.epoch,
-        started: time(about, about.started.instant),
+        started: to_timestamp(about, about.started.instant),
         joined: snapshot.joined,
         leaving: snapshot.leaving,
         coordinate: member.and_then(|member| member.coordinate.as_ref()).map(coordinate),
         server,
-        driver: snapshot.server.as_deref().map(founding::driver),
+        driver: snapshot.server.as_deref().map(founding::to_api_driver),
     };
     let former_id = member.and_then(|member| former_id::of(&member.tags));
     let body = json(&api::former_id::SelfResponse { myself, former_id });
@@ -62,37 +62,37 @@ pub(super) async fn myself(
     let seen = snapshot.server.as_ref().map(|server| (server.index, server.applied)).unwrap_or_default();
     let (seen, applied) = (seen.0, seen.1.unwrap_or_default());
     let more = format!("{joined}-{leaving}-{}-{seen}-{applied}-{up}", snapshot.founding.index);
-    Ok(Answer::new(&snapshot, index(&snapshot), body).tagged(&more).to_client(&headers))
+    Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).with_etag_suffix(&more).to_response(&headers))
 }
 
 pub(super) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    let query = Query::of(&uri, &[])?;
+    let query = Query::parse(&uri, &[])?;
     let snapshot = api.snapshot(&query, index).await?;
     let compiled =
         [("dns", cfg!(feature = "dns")), ("aws", cfg!(feature = "aws")), ("tls", cfg!(feature = "tls"))];
     let features = compiled.iter().filter(|(_, there)| *there);
-    let capacity = api.shared.capacity;
+    let capacity = api.shared.limits;
     let body = json(&api::Info {
         index: index(&snapshot),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         features: features.map(|(name, _)| (*name).to_owned()).collect(),
         id: snapshot.about.id,
-        started: time(&snapshot.about, snapshot.about.started.instant),
+        started: to_timestamp(&snapshot.about, snapshot.about.started.instant),
         config: settings(&api.shared.configuration.now().config),
         limits: api::Limits {
-            body_bytes: BODY_MAX,
-            head_bytes: HEAD_MAX,
-            headers: HEADERS_MAX,
+            body_bytes: MAX_BODY_BYTES,
+            head_bytes: MAX_HEAD_BYTES,
+            headers: MAX_HEADERS,
             connections: capacity.connections,
             long_polls: capacity.long_polls,
-            wait_s: api::seconds(WAIT_MAX),
+            wait_s: api::seconds(MAX_LONG_POLL_WAIT),
         },
         encryption: encryption(&snapshot),
         founding: founding::summary(&snapshot.founding),
         counters: snapshot.counters,
     });
     // Derive the ETag from the body, because the counters change without increasing the index.
-    Ok(Answer::by_content(index(&snapshot), body).to_client(&headers))
+    Ok(IndexedResponse::with_content_etag(index(&snapshot), body).to_response(&headers))
 }
 
 fn encryption(snapshot: &Snapshot) -> api::keys::Encryption {
@@ -106,7 +106,7 @@ fn encryption(snapshot: &Snapshot) -> api::keys::Encryption {
         last_undecryptable: stranger.map(|stranger| api::keys::Undecryptable {
             from: stranger.from,
             error: stranger.why.to_string(),
-            at: time(&snapshot.about, stranger.at),
+            at: to_timestamp(&snapshot.about, stranger.at),
         }),
     }
 }
@@ -131,7 +131,7 @@ mod tests {
     use crate::http::sample;
 
     #[test]
-    fn counters_are_shown_by_name() {
+    fn serialises_counters_by_name() {
         let shown = serde_json::to_string(&sample::counters()).unwrap();
         let expected = concat!(
             r#"{"datagrams_in":1,"datagrams_out":2,"bytes_in":3,"bytes_out":4,"exchanges_in":5,"exchanges_out":6,"#,

@@ -17,11 +17,11 @@ use bytes::Bytes;
 
 use crate::{
     api::{INDEX_HEADER, Time},
-    snapshot::{About, Snapshot},
+    snapshot::{AgentStartupInfo, Snapshot},
 };
 
 /// Converts an instant on the core's monotonic clock to a wall-clock timestamp.
-pub(super) fn time(about: &About, at: Instant) -> Time {
+pub(super) fn to_timestamp(about: &AgentStartupInfo, at: Instant) -> Time {
     // The conversion fails only for a clock outside the years -9999 to 9999; fall back to the Unix epoch.
     Time(about.started.wall_at(at).try_into().unwrap_or_default())
 }
@@ -33,45 +33,45 @@ pub(super) fn age(snapshot: &Snapshot, at: Instant) -> Duration {
 
 /// A successful `GET` response, before `If-None-Match` is evaluated.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct IndexedResponse {
     /// The change index for long polling, which increases whenever the resource changes.
     index: u64,
     /// The ETag, which differs between any two states of the resource.
-    tag: String,
+    etag: String,
     /// The JSON response body.
     body: Bytes,
 }
 
-impl Answer {
+impl IndexedResponse {
     /// Creates a response whose ETag is derived from `index`, so changes to details such as ages do not invalidate it.
     pub(super) fn new(snapshot: &Snapshot, index: u64, body: Bytes) -> Self {
         // Include the epoch, because indexes begin again when the agent restarts.
         let tag = format!("{}-{index}", snapshot.about.epoch);
-        Self { index, tag, body }
+        Self { index, etag: tag, body }
     }
 
     /// Creates a response whose ETag is a hash of the body, for a resource that changes without increasing its index.
-    pub(super) fn by_content(index: u64, body: Bytes) -> Self {
+    pub(super) fn with_content_etag(index: u64, body: Bytes) -> Self {
         let mut hasher = DefaultHasher::new();
         body.hash(&mut hasher);
-        Self { index, tag: format!("{:016x}", hasher.finish()), body }
+        Self { index, etag: format!("{:016x}", hasher.finish()), body }
     }
 
     /// Appends `more` to the ETag, for a resource that also depends on state not covered by its index.
-    pub(super) fn tagged(mut self, more: &str) -> Self {
-        self.tag = format!("{}-{more}", self.tag);
+    pub(super) fn with_etag_suffix(mut self, more: &str) -> Self {
+        self.etag = format!("{}-{more}", self.etag);
         self
     }
 
     /// Builds the HTTP response, which is 304 Not Modified if the request's `If-None-Match` matches the ETag.
-    pub(super) fn to_client(&self, request: &HeaderMap) -> Response {
-        let etag = ["W/\"", &self.tag, "\""].concat();
+    pub(super) fn to_response(&self, request: &HeaderMap) -> Response {
+        let etag = ["W/\"", &self.etag, "\""].concat();
         let known = request
             .get_all(IF_NONE_MATCH)
             .iter()
             .filter_map(|value| value.to_str().ok())
             .flat_map(|value| value.split(','))
-            .any(|tag| tag.trim() == "*" || opaque(tag) == opaque(&etag));
+            .any(|tag| tag.trim() == "*" || strip_weak_prefix(tag) == strip_weak_prefix(&etag));
         let mut response = if known {
             StatusCode::NOT_MODIFIED.into_response()
         } else {
@@ -91,7 +91,7 @@ impl Answer {
 }
 
 /// Strips the `W/` prefix from an ETag for weak comparison (RFC 9110, 8.8.3.2).
-fn opaque(tag: &str) -> &str {
+fn strip_weak_prefix(tag: &str) -> &str {
     let tag = tag.trim();
     tag.strip_prefix("W/").unwrap_or(tag)
 }
@@ -102,9 +102,9 @@ mod tests {
     use crate::http::sample;
 
     #[test]
-    fn a_client_that_has_the_state_gets_304() {
+    fn matching_etag_returns_304() {
         let snapshot = sample::snapshot(7);
-        let answer = Answer::new(&snapshot, 7, Bytes::from_static(b"{}"));
+        let answer = IndexedResponse::new(&snapshot, 7, Bytes::from_static(b"{}"));
         for (sent, status) in [
             (r#"W/"5-7""#, StatusCode::NOT_MODIFIED),
             (r#""1-1", "5-7""#, StatusCode::NOT_MODIFIED),
@@ -114,7 +114,7 @@ mod tests {
         ] {
             let mut request = HeaderMap::new();
             request.insert(IF_NONE_MATCH, HeaderValue::try_from(sent).unwrap());
-            let response = answer.to_client(&request);
+            let response = answer.to_response(&request);
             assert_eq!(response.status(), status, "{sent}");
             assert_eq!(response.headers().get(ETAG).unwrap(), r#"W/"5-7""#);
             assert_eq!(response.headers().get(INDEX_HEADER).unwrap(), "7");

@@ -12,15 +12,15 @@ use chronik_providers::text;
 use serde::de::DeserializeOwned;
 
 use super::{
-    bounds::{BODY_MAX, BODY_WITHIN},
+    bounds::{BODY_TIMEOUT, MAX_BODY_BYTES},
     problem::Problem,
 };
 
 /// Length limit of a parser error, which may quote most of the body.
-const ERROR_MAX: usize = 600;
+const MAX_ERROR_LEN: usize = 600;
 
 /// Reads and parses a JSON request body. `shape` is an example of a valid body, which is included in error responses.
-pub(super) async fn read<T: DeserializeOwned>(
+pub(super) async fn read_json<T: DeserializeOwned>(
     headers: &HeaderMap,
     body: Body,
     shape: &str,
@@ -30,7 +30,10 @@ pub(super) async fn read<T: DeserializeOwned>(
     let parsed = text::decode(&body).and_then(|body| Ok(serde_json::from_str(&body)?));
     parsed.map_err(|error| {
         let error = error.to_string();
-        Problem::bad_request(format!("cannot read the body: {}; {shape}", text::abridged(&error, ERROR_MAX)))
+        Problem::bad_request(format!(
+            "cannot read the body: {}; {shape}",
+            text::abridged(&error, MAX_ERROR_LEN)
+        ))
     })
 }
 
@@ -52,18 +55,18 @@ async fn receive(headers: &HeaderMap, body: Body, shape: &str) -> Result<Bytes, 
     let too_large = || {
         Problem::new(
             StatusCode::PAYLOAD_TOO_LARGE,
-            format!("the body is larger than {BODY_MAX} bytes: {shape}"),
+            format!("the body is larger than {MAX_BODY_BYTES} bytes: {shape}"),
         )
     };
     let declared = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
-    if declared.is_some_and(|declared| declared > BODY_MAX) {
+    if declared.is_some_and(|declared| declared > MAX_BODY_BYTES) {
         return Err(too_large());
     }
     let slow = |_| {
-        let detail = format!("the body did not arrive within {} s", BODY_WITHIN.as_secs());
+        let detail = format!("the body did not arrive within {} s", BODY_TIMEOUT.as_secs());
         Problem::new(StatusCode::REQUEST_TIMEOUT, detail)
     };
-    let read = tokio::time::timeout(BODY_WITHIN, to_bytes(body, BODY_MAX)).await.map_err(slow)?;
+    let read = tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, MAX_BODY_BYTES)).await.map_err(slow)?;
     // The remaining failures are an oversized body without a declared length, and a client that has disconnected.
     read.map_err(|_| too_large())
 }

@@ -8,25 +8,25 @@ use axum::{
 };
 
 use super::{
-    answer::Answer,
-    body::read,
-    json::{done, json},
+    answer::IndexedResponse,
+    body::read_json,
+    json::{json, ok_response},
     problem::Problem,
     query::Query,
     state::Api,
 };
 use crate::{
-    api::configuration::{Change, Changed, Configuration, SetRequest, Setting},
+    api::configuration::{Change, ConfigChangeResponse, Configuration, SetRequest, Setting},
     config::FLAGS,
-    configuration::{InUse, Wanted},
+    configuration::{ActiveConfig, ConfigUpdate},
     node::check_tag_value,
 };
 
-const SET_SHAPE: &str = r#"send {"tags":{"zone":"a"},"log_level":"debug"}, or one of them"#;
+const SET_BODY_HINT: &str = r#"send {"tags":{"zone":"a"},"log_level":"debug"}, or one of them"#;
 
 pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    Query::of(&uri, &[])?;
-    let InUse { config, waiting, readings, .. } = &*api.shared.configuration.now();
+    Query::parse(&uri, &[])?;
+    let ActiveConfig { config, waiting, readings, .. } = &*api.shared.configuration.now();
     let settings = FLAGS.iter().map(|flag| {
         let values = match flag.name {
             "node-name" => vec![config.node_name.to_string()],
@@ -45,26 +45,26 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
         }
     });
     let body = json(&Configuration { index: *readings, settings: settings.collect() });
-    Ok(Answer::by_content(*readings, body).to_client(&headers))
+    Ok(IndexedResponse::with_content_etag(*readings, body).to_response(&headers))
 }
 
 /// Reloads the configuration file and returns the changes.
 pub(super) async fn reload(State(api): State<Api>) -> Result<Response, Problem> {
-    change(&api, Wanted::Reading).await
+    apply_config_update(&api, ConfigUpdate::Reading).await
 }
 
 /// Sets tags and the log level until the agent restarts.
 pub(super) async fn set(State(api): State<Api>, headers: HeaderMap, body: Body) -> Result<Response, Problem> {
-    let SetRequest { tags, log_level } = read(&headers, body, SET_SHAPE).await?;
+    let SetRequest { tags, log_level } = read_json(&headers, body, SET_BODY_HINT).await?;
     for (key, value) in &tags {
         check_tag_value(value.as_deref().unwrap_or_default()).map_err(|error| {
             Problem::bad_request(format!("tag {key}: invalid value: write {}", error.rule))
         })?;
     }
-    change(&api, Wanted::Saying { tags, log_level }).await
+    apply_config_update(&api, ConfigUpdate::Saying { tags, log_level }).await
 }
 
-async fn change(api: &Api, wanted: Wanted) -> Result<Response, Problem> {
+async fn apply_config_update(api: &Api, wanted: ConfigUpdate) -> Result<Response, Problem> {
     let changes = api.shared.configuration.change(wanted).await.map_err(|error| Problem::conflict(&error))?;
     let changes = changes.into_iter().map(|change| Change {
         text: change.to_string(),
@@ -73,5 +73,5 @@ async fn change(api: &Api, wanted: Wanted) -> Result<Response, Problem> {
         now: change.now,
         needs_restart: change.waits,
     });
-    Ok(done(json(&Changed { changes: changes.collect() })))
+    Ok(ok_response(json(&ConfigChangeResponse { changes: changes.collect() })))
 }

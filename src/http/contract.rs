@@ -9,26 +9,26 @@ use super::state::Api;
 use crate::api;
 
 /// The JSON pointer to the schema definitions in the OpenAPI document.
-const SCHEMAS: &str = "/components/schemas";
+const SCHEMAS_POINTER: &str = "/components/schemas";
 
 /// A function that registers one type's schema and returns a reference to it.
-type Shape = fn(&mut SchemaGenerator) -> Schema;
+type SchemaRefFn = fn(&mut SchemaGenerator) -> Schema;
 
 /// An API endpoint: its method, path, handler, and request and response schemas.
 pub(super) struct Route {
     pub(super) method: Method,
     pub(super) path: &'static str,
-    pub(super) meaning: &'static str,
+    pub(super) summary: &'static str,
     pub(super) handler: MethodRouter<Api>,
     /// The query parameters that the endpoint accepts.
     query: Vec<&'static str>,
-    takes: Option<Shape>,
-    answers: Answer,
+    request_body: Option<SchemaRefFn>,
+    response_body: RouteResponseBody,
 }
 
 /// The body type of a successful response.
-enum Answer {
-    Json(Shape),
+enum RouteResponseBody {
+    Json(SchemaRefFn),
     /// A text body with this media type.
     Text(&'static str),
 }
@@ -41,46 +41,54 @@ impl Route {
         meaning: &'static str,
         handler: MethodRouter<Api>,
     ) -> Self {
-        let answers = Answer::Text("text/plain");
-        Self { method, path, meaning, handler, query: vec![], takes: None, answers }
+        let answers = RouteResponseBody::Text("text/plain");
+        Self {
+            method,
+            path,
+            summary: meaning,
+            handler,
+            query: vec![],
+            request_body: None,
+            response_body: answers,
+        }
     }
 
-    pub(super) fn answers<T: JsonSchema>(mut self) -> Self {
-        self.answers = Answer::Json(SchemaGenerator::subschema_for::<T>);
+    pub(super) fn response_body<T: JsonSchema>(mut self) -> Self {
+        self.response_body = RouteResponseBody::Json(SchemaGenerator::subschema_for::<T>);
         self
     }
 
-    pub(super) fn writes(mut self, media_type: &'static str) -> Self {
-        self.answers = Answer::Text(media_type);
+    pub(super) fn text_response(mut self, media_type: &'static str) -> Self {
+        self.response_body = RouteResponseBody::Text(media_type);
         self
     }
 
-    pub(super) fn takes<T: JsonSchema>(mut self) -> Self {
-        self.takes = Some(SchemaGenerator::subschema_for::<T>);
+    pub(super) fn request_body<T: JsonSchema>(mut self) -> Self {
+        self.request_body = Some(SchemaGenerator::subschema_for::<T>);
         self
     }
 
-    pub(super) fn asks(mut self, keys: &[&'static str]) -> Self {
+    pub(super) fn query_params(mut self, keys: &[&'static str]) -> Self {
         self.query.extend(keys);
         self
     }
 
     /// Declares the long-polling query parameters `index` and `wait` for this endpoint.
-    pub(super) fn polls(self) -> Self {
-        self.asks(&["index", "wait"])
+    pub(super) fn long_poll(self) -> Self {
+        self.query_params(&["index", "wait"])
     }
 
     fn describe(&self, requests: &mut SchemaGenerator, answers: &mut SchemaGenerator) -> Value {
-        let answer = match self.answers {
-            Answer::Json(shape) => json!({"application/json": {"schema": shape(answers)}}),
-            Answer::Text(media_type) => json!({media_type: {"schema": {"type": "string"}}}),
+        let answer = match self.response_body {
+            RouteResponseBody::Json(shape) => json!({"application/json": {"schema": shape(answers)}}),
+            RouteResponseBody::Text(media_type) => json!({media_type: {"schema": {"type": "string"}}}),
         };
         let problem = answers.subschema_for::<api::Problem>();
         let text = |name: &str, place: &str| json!({"name": name, "in": place, "required": place == "path", "schema": {"type": "string"}});
         let in_path = self.path.split(['{', '}']).skip(1).step_by(2).map(|name| text(name, "path"));
         let mut operation = json!({
             "operationId": format!("{}{}", self.method.as_str().to_lowercase(), self.path.replace(['/', '{', '}', '.'], "_")),
-            "summary": self.meaning,
+            "summary": self.summary,
             "parameters": in_path.chain(self.query.iter().map(|name| text(name, "query"))).collect::<Vec<_>>(),
             "responses": {
                 "200": {"description": "Done.", "content": answer},
@@ -90,7 +98,7 @@ impl Route {
                 },
             },
         });
-        if let Some(shape) = self.takes {
+        if let Some(shape) = self.request_body {
             operation["requestBody"] =
                 json!({"required": true, "content": {"application/json": {"schema": shape(requests)}}});
         }
@@ -101,7 +109,7 @@ impl Route {
 /// Builds the OpenAPI document for `routes`.
 pub(super) fn document(routes: &[Route]) -> Value {
     let settings = SchemaSettings::draft2020_12().with(|settings| {
-        settings.definitions_path = SCHEMAS.into();
+        settings.definitions_path = SCHEMAS_POINTER.into();
         settings.meta_schema = None;
     });
     let mut requests = settings.clone().for_deserialize().into_generator();

@@ -7,7 +7,7 @@ use axum::{
 };
 
 use super::{
-    answer::{Answer, time},
+    answer::{IndexedResponse, to_timestamp},
     json::json,
     problem::Problem,
     query::Query,
@@ -19,7 +19,7 @@ use crate::{
 };
 
 pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    let query = Query::of(&uri, &[])?;
+    let query = Query::parse(&uri, &[])?;
     let index = |snapshot: &Snapshot| snapshot.discovery.index;
     let snapshot = api.snapshot(&query, index).await?;
     let providers = snapshot.discovery.providers.iter();
@@ -27,11 +27,11 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
         index: index(&snapshot),
         providers: providers.map(|report| provider(&snapshot, report)).collect(),
     });
-    Ok(Answer::new(&snapshot, index(&snapshot), body).to_client(&headers))
+    Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).to_response(&headers))
 }
 
 fn provider(snapshot: &Snapshot, report: &ProviderReport) -> api::Provider {
-    let at = |at| time(&snapshot.about, at);
+    let at = |at| to_timestamp(&snapshot.about, at);
     api::Provider {
         provider: report.provider.to_owned(),
         spec: report.spec.clone(),
@@ -53,7 +53,7 @@ mod tests {
     use crate::http::sample;
 
     #[test]
-    fn each_address_has_its_instance() {
+    fn includes_instance_details_for_each_address() {
         let snapshot = sample::snapshot(1);
         let shown = serde_json::to_value(provider(&snapshot, &snapshot.discovery.providers[0])).unwrap();
         let instance = serde_json::json!({"id": "i-0123", "state": "running", "zone": "eu-central-1a"});

@@ -11,38 +11,44 @@ use axum::{
 use hyper::{Request, service::Service as _};
 use hyper_util::service::TowerToHyperService;
 
-use super::{host_check, listener::Arrival, routes, state::Api, token_check, untaken};
+use super::{host_check, listener::ApiConnectionInfo, routes, state::Api, token_check, untaken};
 
 /// The entry point for all requests, which wraps the router in the access checks and accounting.
-pub(super) struct Front {
+pub(super) struct ApiMiddleware {
     api: Api,
     routes: TowerToHyperService<Router>,
 }
 
-impl Front {
+impl ApiMiddleware {
     pub(super) fn new(api: Api) -> Self {
         Self { routes: TowerToHyperService::new(routes::router(api.clone())), api }
     }
 
     /// Checks and routes a request, and records the response in the metrics even if the request is rejected.
-    pub(super) async fn answer(&self, request: Request<Body>, arrival: Arrival) -> Response {
+    pub(super) async fn handle_request(
+        &self,
+        request: Request<Body>,
+        arrival: ApiConnectionInfo,
+    ) -> Response {
         let waits = request.uri().query().is_some_and(|query| query.contains("index="));
         let began = (!waits).then(now);
-        let response = if let Some(refusal) = self.refusal(&request, arrival) {
+        let response = if let Some(refusal) = self.check_access(&request, arrival) {
             refusal
         } else {
             let Ok(response) = self.routes.call(request).await;
-            untaken::count(response, &self.api.shared.untaken)
+            untaken::charge_quota(response, &self.api.shared.unread_quota)
         };
-        self.api.shared.requests.count(response.status(), began.map(|began| began.elapsed()));
+        self.api.shared.requests.record(response.status(), began.map(|began| began.elapsed()));
         response
     }
 
-    fn refusal(&self, request: &Request<Body>, arrival: Arrival) -> Option<Response> {
+    fn check_access(&self, request: &Request<Body>, arrival: ApiConnectionInfo) -> Option<Response> {
         let configuration = self.api.shared.configuration.now();
         match host_check::check(request, arrival, &configuration.config.http_allow_hosts) {
             Err(problem) => Some(problem.into_response()),
-            Ok(()) => token_check::refusal(request, arrival.reach, configuration.token.as_ref()),
+            Ok(()) => {
+                token_check::reject_if_unauthorized(request, arrival.exposure, configuration.token.as_ref())
+            }
         }
     }
 }

@@ -1,18 +1,18 @@
 //! Converts a cluster's founders and voters, and the local server's role, to their API form.
 
 use crate::{
-    api::founding as shape,
+    api::founding as schema,
     bootstrap::{Group, Voter},
 };
 
 /// Converts the local server's role in the cluster to its API form.
-pub(super) fn me(group: &Group) -> shape::Me {
-    shape::Me { founder: group.me.founder, voter: group.me.voter, ordinal: group.me.ordinal }
+pub(super) fn local_role(group: &Group) -> schema::LocalClusterRole {
+    schema::LocalClusterRole { founder: group.me.founder, voter: group.me.voter, ordinal: group.me.ordinal }
 }
 
 /// Converts the founders to their API form, in ordinal order.
-pub(super) fn founders(group: &Group) -> Vec<shape::Founder> {
-    let founders = (1..).zip(&group.founders).map(|(ordinal, founder)| shape::Founder {
+pub(super) fn founders(group: &Group) -> Vec<schema::Founder> {
+    let founders = (1..).zip(&group.founders).map(|(ordinal, founder)| schema::Founder {
         ordinal,
         id: founder.id,
         name: founder.name.clone(),
@@ -23,8 +23,8 @@ pub(super) fn founders(group: &Group) -> Vec<shape::Founder> {
 }
 
 /// Converts a voter to its API form.
-pub(super) fn voter(voter: &Voter) -> shape::Voter {
-    shape::Voter {
+pub(super) fn voter(voter: &Voter) -> schema::Voter {
+    schema::Voter {
         ordinal: voter.ordinal,
         id: voter.id,
         name: voter.name.as_ref().map(|name| name.0.clone()),

@@ -12,17 +12,21 @@ use axum::{
     },
 };
 
-use super::{listener::Arrival, problem::Problem, token_check::PROBES};
+use super::{listener::ApiConnectionInfo, problem::Problem, token_check::PROBE_PATHS};
 
 /// Accepts a request only if its host is an allowed name for this agent and it is same-origin or has no `Origin`.
 /// Requests over a Unix socket always pass, because browsers cannot open one.
-pub(super) fn check(request: &Request, arrival: Arrival, allowed: &[String]) -> Result<(), Problem> {
+pub(super) fn check(
+    request: &Request,
+    arrival: ApiConnectionInfo,
+    allowed: &[String],
+) -> Result<(), Problem> {
     // Exempt the health probes: load balancers send arbitrary host names, and the responses reveal nothing useful.
-    let local = arrival.local.filter(|_| !PROBES.contains(&request.uri().path()));
-    local.map_or(Ok(()), |local| require_own_name(request, local, allowed))
+    let local = arrival.local.filter(|_| !PROBE_PATHS.contains(&request.uri().path()));
+    local.map_or(Ok(()), |local| require_allowed_host(request, local, allowed))
 }
 
-fn require_own_name(request: &Request, local: IpAddr, allowed: &[String]) -> Result<(), Problem> {
+fn require_allowed_host(request: &Request, local: IpAddr, allowed: &[String]) -> Result<(), Problem> {
     let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
     let asked = match request.uri().authority() {
         Some(authority) => authority.as_str(),
@@ -33,7 +37,7 @@ fn require_own_name(request: &Request, local: IpAddr, allowed: &[String]) -> Res
     if is_plain && request.uri().authority().is_none() && header(ORIGIN).is_none() {
         return Ok(());
     }
-    if !is_ours(asked, local, allowed) {
+    if !is_allowed_host(asked, local, allowed) {
         return Err(Problem::new(
             StatusCode::MISDIRECTED_REQUEST,
             format!(
@@ -55,7 +59,7 @@ fn require_own_name(request: &Request, local: IpAddr, allowed: &[String]) -> Res
 
 /// Returns true if the host in `asked` is a loopback name, the connection's local address, or an allowed name. Ports
 /// are ignored, because port forwarding changes them.
-fn is_ours(asked: &str, local: IpAddr, allowed: &[String]) -> bool {
+fn is_allowed_host(asked: &str, local: IpAddr, allowed: &[String]) -> bool {
     let Ok(authority) = asked.parse::<Authority>() else {
         return false;
     };
@@ -74,14 +78,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_health_check_of_http_1_0_needs_no_host_and_a_browser_does() {
+    fn only_http_1_0_without_origin_may_omit_host_header() {
         let local = "10.0.0.5".parse().unwrap();
         let asks = |version, headers: &[(HeaderName, &str)]| {
             let request =
                 headers.iter().fold(Request::get("/livez").version(version), |request, (name, value)| {
                     request.header(name, *value)
                 });
-            require_own_name(&request.body(axum::body::Body::empty()).unwrap(), local, &[]).is_ok()
+            require_allowed_host(&request.body(axum::body::Body::empty()).unwrap(), local, &[]).is_ok()
         };
         assert!(asks(Version::HTTP_10, &[]));
         assert!(!asks(Version::HTTP_11, &[]));
@@ -90,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn only_our_own_names_are_ours() {
+    fn accepts_only_loopback_local_and_allowed_hosts() {
         let local = "10.0.0.5".parse().unwrap();
         let allowed = ["node-1.example.com".to_owned(), "192.0.2.1".to_owned()];
         for ours in [
@@ -106,10 +110,10 @@ mod tests {
             "node-1.example.com:80",
             "192.0.2.1",
         ] {
-            assert!(is_ours(ours, local, &allowed), "{ours}");
+            assert!(is_allowed_host(ours, local, &allowed), "{ours}");
         }
         for foreign in ["", "evil.example", "localhost.evil.example", "10.0.0.6", "node-1", "a b", "[::2]"] {
-            assert!(!is_ours(foreign, local, &allowed), "{foreign}");
+            assert!(!is_allowed_host(foreign, local, &allowed), "{foreign}");
         }
     }
 }

@@ -16,6 +16,6 @@ pub(super) fn json(answer: &impl Serialize) -> Bytes {
 }
 
 /// Returns a 200 response with the given JSON body.
-pub(super) fn done(line: Bytes) -> Response {
+pub(super) fn ok_response(line: Bytes) -> Response {
     ([(CONTENT_TYPE, HeaderValue::from_static("application/json"))], line).into_response()
 }

@@ -10,14 +10,14 @@ use crate::{
 };
 
 /// The time for which a heartbeat counts as recent: three documented heartbeat intervals, as in the core.
-const FRESH_FOR: Duration = Duration::from_secs(30);
+const HEARTBEAT_TTL: Duration = Duration::from_secs(30);
 
 /// The local server's last report that arrived over HTTP.
 #[derive(Debug, Default)]
-pub(super) struct LastReport(watch::Sender<Option<Received>>);
+pub(super) struct LastReport(watch::Sender<Option<ReceivedServerReport>>);
 
 #[derive(Debug)]
-struct Received {
+struct ReceivedServerReport {
     server_id: ServerId,
     once: bool,
     is_launcher: bool,
@@ -30,7 +30,7 @@ impl LastReport {
         #[expect(clippy::disallowed_methods, reason = "the HTTP layer is outside the sans-IO core")]
         let at = Instant::now();
         let server_id = report.server_id.clone();
-        self.0.send_replace(Some(Received { server_id, once: report.once, is_launcher, at }));
+        self.0.send_replace(Some(ReceivedServerReport { server_id, once: report.once, is_launcher, at }));
     }
 
     /// Returns true if the current report came from a launcher such as `exec`, which announces every start with
@@ -43,16 +43,17 @@ impl LastReport {
     /// excluding a second server both need repeated heartbeats, and a driver's observation takes precedence.
     pub(super) fn is_fresh_heartbeat(&self, snapshot: &Snapshot) -> bool {
         snapshot.server.is_none()
-            && self.is_current_and(snapshot, |last| !last.once && last.at.elapsed() <= FRESH_FOR)
+            && self.is_current_and(snapshot, |last| !last.once && last.at.elapsed() <= HEARTBEAT_TTL)
     }
 
     /// Applies `test` to the last HTTP report. Returns false if the core holds a different report, such as one from a
     /// driver or a library call.
-    fn is_current_and(&self, snapshot: &Snapshot, test: impl FnOnce(&Received) -> bool) -> bool {
+    fn is_current_and(&self, snapshot: &Snapshot, test: impl FnOnce(&ReceivedServerReport) -> bool) -> bool {
         let Some(current) = snapshot.founding.server.as_ref().map(|server| &server.report) else {
             return false;
         };
-        let is_current = |last: &&Received| last.server_id == current.server_id && last.once == current.once;
+        let is_current =
+            |last: &&ReceivedServerReport| last.server_id == current.server_id && last.once == current.once;
         self.0.borrow().as_ref().filter(is_current).is_some_and(test)
     }
 }

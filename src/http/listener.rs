@@ -18,17 +18,17 @@ const SOCKET_MODE: u32 = 0o660;
 
 /// A bound TCP or Unix socket on which the API listens.
 #[derive(Debug)]
-pub struct Listener(Kind);
+pub struct Listener(ListenerSocket);
 
 #[derive(Debug)]
-enum Kind {
+enum ListenerSocket {
     Tcp { listener: TcpListener, addr: SocketAddr },
     Unix { listener: UnixListener, file: SocketFile },
 }
 
 /// The clients that can reach a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reach {
+pub(super) enum ListenerExposure {
     /// Clients on this host only.
     Local,
     /// Clients on other hosts as well.
@@ -37,45 +37,45 @@ pub(super) enum Reach {
 
 /// An accepted connection.
 #[derive(Debug)]
-pub(super) enum Stream {
+pub(super) enum AcceptedApiStream {
     Tcp(TcpStream),
     Unix(UnixStream),
 }
 
 /// Details of the listener and address at which a connection arrived, used in each request's access checks.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Arrival {
+pub(super) struct ApiConnectionInfo {
     /// The connection's local IP address; `None` for a Unix socket.
     pub(super) local: Option<IpAddr>,
-    pub(super) reach: Reach,
+    pub(super) exposure: ListenerExposure,
 }
 
 impl Listener {
     /// Returns the listening address, including the assigned port if port 0 was requested.
     pub fn addr(&self) -> HttpAddr {
         match &self.0 {
-            Kind::Tcp { addr, .. } => HttpAddr::Tcp(*addr),
-            Kind::Unix { file, .. } => HttpAddr::Unix(file.0.clone()),
+            ListenerSocket::Tcp { addr, .. } => HttpAddr::Tcp(*addr),
+            ListenerSocket::Unix { file, .. } => HttpAddr::Unix(file.0.clone()),
         }
     }
 
-    pub(super) fn reach(&self) -> Reach {
-        if self.addr().is_exposed() { Reach::Exposed } else { Reach::Local }
+    pub(super) fn exposure(&self) -> ListenerExposure {
+        if self.addr().is_exposed() { ListenerExposure::Exposed } else { ListenerExposure::Local }
     }
 
     /// Accepts the next connection.
-    pub(super) async fn accept(&self) -> io::Result<(Stream, Arrival)> {
-        let reach = self.reach();
+    pub(super) async fn accept(&self) -> io::Result<(AcceptedApiStream, ApiConnectionInfo)> {
+        let reach = self.exposure();
         match &self.0 {
-            Kind::Tcp { listener, .. } => {
+            ListenerSocket::Tcp { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
                 stream.set_nodelay(true)?;
                 let local = Some(stream.local_addr()?.ip());
-                Ok((Stream::Tcp(stream), Arrival { local, reach }))
+                Ok((AcceptedApiStream::Tcp(stream), ApiConnectionInfo { local, exposure: reach }))
             }
-            Kind::Unix { listener, .. } => {
+            ListenerSocket::Unix { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
-                Ok((Stream::Unix(stream), Arrival { local: None, reach }))
+                Ok((AcceptedApiStream::Unix(stream), ApiConnectionInfo { local: None, exposure: reach }))
             }
         }
     }
@@ -111,9 +111,9 @@ pub async fn bind(addrs: &[HttpAddr]) -> Result<Vec<Listener>, BindError> {
     let mut listeners = Vec::with_capacity(addrs.len());
     for addr in addrs {
         let bound = match addr {
-            HttpAddr::Tcp(addr) => tcp(*addr).await.map_err(|problem| (addr.to_string(), problem)),
+            HttpAddr::Tcp(addr) => bind_tcp(*addr).await.map_err(|problem| (addr.to_string(), problem)),
             HttpAddr::Unix(path) => {
-                unix(path).await.map_err(|problem| (format!("unix:{}", path.display()), problem))
+                bind_unix(path).await.map_err(|problem| (format!("unix:{}", path.display()), problem))
             }
         };
         let kind = bound.map_err(|(addr, problem)| BindError { addr, problem })?;
@@ -130,15 +130,15 @@ pub async fn bind(addrs: &[HttpAddr]) -> Result<Vec<Listener>, BindError> {
 pub fn try_bind(addrs: &[HttpAddr]) -> Result<(), BindError> {
     for addr in addrs {
         if let HttpAddr::Tcp(addr) = addr {
-            let free = sockets::try_one(*addr, Type::STREAM);
-            free.map_err(|error| BindError { addr: addr.to_string(), problem: explain(error) })?;
+            let free = sockets::try_bind_socket(*addr, Type::STREAM);
+            free.map_err(|error| BindError { addr: addr.to_string(), problem: describe_bind_error(error) })?;
         }
     }
     Ok(())
 }
 
-fn explain(error: io::Error) -> String {
-    remedy(
+fn describe_bind_error(error: io::Error) -> String {
+    message_for_error_kind(
         &error,
         [
             (io::ErrorKind::AddrInUse, "address in use: another agent? choose another --http"),
@@ -148,22 +148,22 @@ fn explain(error: io::Error) -> String {
     )
 }
 
-async fn tcp(addr: SocketAddr) -> Result<Kind, String> {
-    let listener = TcpListener::bind(addr).await.map_err(explain)?;
-    let bound = listener.local_addr().map_err(explain)?;
-    Ok(Kind::Tcp { listener, addr: bound })
+async fn bind_tcp(addr: SocketAddr) -> Result<ListenerSocket, String> {
+    let listener = TcpListener::bind(addr).await.map_err(describe_bind_error)?;
+    let bound = listener.local_addr().map_err(describe_bind_error)?;
+    Ok(ListenerSocket::Tcp { listener, addr: bound })
 }
 
 /// Binds a Unix socket at a temporary path and renames it, so that it appears with the right mode and atomically
 /// replaces a stale socket file.
-async fn unix(path: &Path) -> Result<Kind, String> {
+async fn bind_unix(path: &Path) -> Result<ListenerSocket, String> {
     require_free(path).await?;
-    let fresh = durable::beside(path);
-    let bound = bind_as(&fresh, path);
+    let fresh = durable::temporary_path(path);
+    let bound = bind_and_rename(&fresh, path);
     bound.map_err(|error| {
         // Remove the temporary socket file, if it was created.
         fs::remove_file(&fresh).ok();
-        remedy(
+        message_for_error_kind(
             &error,
             [
                 (io::ErrorKind::NotFound, "no such directory: create it, or choose another --http"),
@@ -177,12 +177,12 @@ async fn unix(path: &Path) -> Result<Kind, String> {
 }
 
 /// Returns the message in `known` for this kind of error, or else the operating system's message.
-fn remedy<const N: usize>(error: &io::Error, known: [(io::ErrorKind, &str); N]) -> String {
+fn message_for_error_kind<const N: usize>(error: &io::Error, known: [(io::ErrorKind, &str); N]) -> String {
     let found = known.iter().find(|(kind, _)| *kind == error.kind());
     found.map_or_else(|| error.to_string(), |(_, text)| (*text).to_owned())
 }
 
-fn bind_as(fresh: &Path, path: &Path) -> io::Result<Kind> {
+fn bind_and_rename(fresh: &Path, path: &Path) -> io::Result<ListenerSocket> {
     match fs::remove_file(fresh) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {}
@@ -190,7 +190,7 @@ fn bind_as(fresh: &Path, path: &Path) -> io::Result<Kind> {
     let listener = UnixListener::bind(fresh)?;
     fs::set_permissions(fresh, fs::Permissions::from_mode(SOCKET_MODE))?;
     fs::rename(fresh, path)?;
-    Ok(Kind::Unix { listener, file: SocketFile(path.to_owned()) })
+    Ok(ListenerSocket::Unix { listener, file: SocketFile(path.to_owned()) })
 }
 
 /// Checks that `path` is safe to replace: it either does not exist or is a socket on which no process listens.

@@ -11,25 +11,25 @@ use axum::{
 use bytes::Bytes;
 
 use super::{
-    answer::Answer,
-    body::read,
-    founding::{bootstrap, parse, rendered, wrong},
-    json::{done, json},
+    answer::IndexedResponse,
+    body::read_json,
+    founding::{cached_body, invalid_field, parse_field, to_api_bootstrap},
+    json::{json, ok_response},
     last_report::LastReport,
     problem::Problem,
     query::Query,
-    rendered::Rendered,
+    rendered::ApiResponseCache,
     state::Api,
 };
 use crate::{
-    api::founding as shape,
+    api::founding as schema,
     bootstrap::{ClusterId, Decision, ServerId, ServerReport, Status},
     node::Epoch,
-    servers::{Belonging, Identity},
+    servers::{ClusterMatch, Identity},
     snapshot::Snapshot,
 };
 
-const SERVER_SHAPE: &str = r#"send {"server_id":"…","has_state":false,"cluster_id":null}"#;
+const SERVER_BODY_HINT: &str = r#"send {"server_id":"…","has_state":false,"cluster_id":null}"#;
 
 fn index(snapshot: &Snapshot) -> u64 {
     snapshot.founding.index
@@ -38,9 +38,9 @@ fn index(snapshot: &Snapshot) -> u64 {
 /// Returns the bootstrap decision. The request is recorded as coming from the local server, unless it has `look=true`
 /// or has no server id while a launcher manages the server.
 pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    let query = Query::of(&uri, &["look", "server_id"])?;
-    let looks = boolean("look", query.one("look")?)?;
-    let server_id = query.one("server_id")?.map(server_id).transpose()?;
+    let query = Query::parse(&uri, &["look", "server_id"])?;
+    let looks = parse_bool("look", query.one("look")?)?;
+    let server_id = query.one("server_id")?.map(parse_server_id).transpose()?;
     let snapshot = api.snapshot(&query, index).await?;
     let looks = looks || server_id.is_none() && api.shared.last_report.is_from_launcher(&snapshot);
     let decision = snapshot.founding.decision_for(server_id.as_ref());
@@ -56,10 +56,12 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
     // An outdated decision keeps the previous index, so that the next long poll returns immediately.
     let index = index(if outdated.is_some() { &snapshot } else { &latest });
     let body = match outdated {
-        Some(decision) => json(&bootstrap(&Status { decision, index, ..Status::clone(&latest.founding) })),
-        None => rendered_for(&api.shared.rendered, &latest, server_id.as_ref()),
+        Some(decision) => {
+            json(&to_api_bootstrap(&Status { decision, index, ..Status::clone(&latest.founding) }))
+        }
+        None => decision_body_for(&api.shared.response_cache, &latest, server_id.as_ref()),
     };
-    Ok(Answer::new(&latest, index, body).to_client(&headers))
+    Ok(IndexedResponse::new(&latest, index, body).to_response(&headers))
 }
 
 /// Handles the server's report and returns its decision.
@@ -72,25 +74,26 @@ pub(super) async fn put(
     // Unlike the `GET` routes, this one has always ignored unknown query keys.
     let mut pairs = form_urlencoded::parse(uri.query().unwrap_or("").as_bytes());
     let launcher = pairs.find_map(|(key, value)| (key == "launcher").then_some(value));
-    let is_launcher = boolean("launcher", launcher.as_deref())?;
-    let request: shape::ServerRequest = read(&headers, body, SERVER_SHAPE).await?;
-    let named = request.cluster_id.as_deref().map(|id| parse("cluster_id", id)).transpose()?;
+    let is_launcher = parse_bool("launcher", launcher.as_deref())?;
+    let request: schema::ServerRequest = read_json(&headers, body, SERVER_BODY_HINT).await?;
+    let named = request.cluster_id.as_deref().map(|id| parse_field("cluster_id", id)).transpose()?;
     let report = ServerReport {
-        server_id: server_id(&request.server_id)?,
+        server_id: parse_server_id(&request.server_id)?,
         has_state: request.has_state,
-        cluster_id: named.or(request.group.and_then(|group| cluster_of(&api, group))),
+        cluster_id: named.or(request.group.and_then(|group| resolve_cluster_id(&api, group))),
         once: request.once,
-        starts: request.starts.map(start).transpose()?,
+        starts: request.starts.map(check_start_counter).transpose()?,
         unwritten: request.unwritten,
     };
     api.shared.last_report.set(&report, is_launcher);
-    let decision = if request.begun { api.handle.begin(report).await? } else { attest(&api, report).await? };
-    let founding = Status { decision, ..Status::clone(&api.handle.snapshot().founding) };
-    Ok(done(json(&bootstrap(&founding))))
+    let decision =
+        if request.begun { api.handle.begin(report).await? } else { forward_report(&api, report).await? };
+    let bootstrap = Status { decision, ..Status::clone(&api.handle.snapshot().founding) };
+    Ok(ok_response(json(&to_api_bootstrap(&bootstrap))))
 }
 
 /// Forwards a server report that does not announce a start to the core, and returns the decision for that server.
-async fn attest(api: &Api, report: ServerReport) -> Result<Decision, Problem> {
+async fn forward_report(api: &Api, report: ServerReport) -> Result<Decision, Problem> {
     let id = report.server_id.clone();
     let before = api.handle.snapshot();
     let is_repeated = before.founding.server.as_ref().is_some_and(|last| last.report.server_id == id);
@@ -106,9 +109,9 @@ async fn attest(api: &Api, report: ServerReport) -> Result<Decision, Problem> {
 }
 
 /// Converts the local server's last report to its API form.
-pub(super) fn attested(last: &LastReport, snapshot: &Snapshot) -> Option<shape::Server> {
+pub(super) fn to_api_server(last: &LastReport, snapshot: &Snapshot) -> Option<schema::Server> {
     let server = snapshot.founding.server.as_ref()?;
-    Some(shape::Server {
+    Some(schema::Server {
         server_id: server.report.server_id.to_string(),
         has_state: server.report.has_state,
         cluster_id: server.report.cluster_id,
@@ -116,7 +119,7 @@ pub(super) fn attested(last: &LastReport, snapshot: &Snapshot) -> Option<shape::
     })
 }
 
-fn boolean(key: &str, value: Option<&str>) -> Result<bool, Problem> {
+fn parse_bool(key: &str, value: Option<&str>) -> Result<bool, Problem> {
     match value {
         None | Some("false") => Ok(false),
         Some("true" | "") => Ok(true),
@@ -124,29 +127,29 @@ fn boolean(key: &str, value: Option<&str>) -> Result<bool, Problem> {
     }
 }
 
-fn start(number: u64) -> Result<u64, Problem> {
+fn check_start_counter(number: u64) -> Result<u64, Problem> {
     let last = Epoch::LAST.0;
     let too_large = || Problem::bad_request(format!("`starts`: {number} is too large: send at most {last}"));
     if number <= last { Ok(number) } else { Err(too_large()) }
 }
 
-fn server_id(text: &str) -> Result<ServerId, Problem> {
-    text.to_owned().try_into().map_err(|error| wrong("server_id", &error))
+fn parse_server_id(text: &str) -> Result<ServerId, Problem> {
+    text.to_owned().try_into().map_err(|error| invalid_field("server_id", &error))
 }
 
 /// Maps the server's own cluster identifier `group` to a cluster id, if the driver can prove the match.
-fn cluster_of(api: &Api, group: String) -> Option<ClusterId> {
+fn resolve_cluster_id(api: &Api, group: String) -> Option<ClusterId> {
     let driver = api.shared.driver.as_deref()?;
     let identity = Identity { group, member: String::new() };
     let snapshot = api.handle.snapshot();
-    Belonging::of(driver, &snapshot.about.cluster, &identity, snapshot.founding.cluster.as_ref()).proven()
+    ClusterMatch::of(driver, &snapshot.about.cluster, &identity, snapshot.founding.cluster.as_ref()).proven()
 }
 
 /// Returns the JSON decision for the server with id `asker`, from the cache if it equals the default decision.
-fn rendered_for(cache: &Rendered, snapshot: &Arc<Snapshot>, asker: Option<&ServerId>) -> Bytes {
+fn decision_body_for(cache: &ApiResponseCache, snapshot: &Arc<Snapshot>, asker: Option<&ServerId>) -> Bytes {
     let decision = snapshot.founding.decision_for(asker);
     if decision == snapshot.founding.decision {
-        return rendered(cache, snapshot);
+        return cached_body(cache, snapshot);
     }
-    json(&bootstrap(&Status { decision, ..Status::clone(&snapshot.founding) }))
+    json(&to_api_bootstrap(&Status { decision, ..Status::clone(&snapshot.founding) }))
 }

@@ -10,7 +10,7 @@ use axum::{
 use bytes::Bytes;
 
 use super::{
-    answer::{Answer, age, time},
+    answer::{IndexedResponse, age, to_timestamp},
     json::json,
     problem::Problem,
     query::Query,
@@ -20,42 +20,42 @@ use crate::{
     api::{self, founding::ServerState},
     membership::{Coordinate, Member, MemberStatus},
     node::{Role, TagKey},
-    snapshot::{Snapshot, Versions},
+    snapshot::{MemberVersions, Snapshot},
 };
 
 pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    let query = Query::of(&uri, &["status", "role", "tag"])?;
-    let filter = Filter::of(&query)?;
+    let query = Query::parse(&uri, &["status", "role", "tag"])?;
+    let filter = Filter::from_query(&query)?;
     let index = |snapshot: &Snapshot| snapshot.membership.index;
     let snapshot = api.snapshot(&query, index).await?;
     let body = if filter.is_empty() {
-        rendered(&api, &snapshot)
+        cached_body(&api, &snapshot)
     } else {
         json(&members(&snapshot, &versions(&api), &filter))
     };
-    Ok(Answer::new(&snapshot, index(&snapshot), body).to_client(&headers))
+    Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).to_response(&headers))
 }
 
 /// Returns the unfiltered JSON body of `GET /v1/members`, cached per snapshot.
-pub(super) fn rendered(api: &Api, snapshot: &Arc<Snapshot>) -> Bytes {
+pub(super) fn cached_body(api: &Api, snapshot: &Arc<Snapshot>) -> Bytes {
     let render = || json(&members(snapshot, &versions(api), &Filter::default()));
-    api.shared.rendered.of(snapshot).members.get_or_init(render).clone()
+    api.shared.response_cache.entry(snapshot).members.get_or_init(render).clone()
 }
 
 /// Returns the members' agent versions, which are at least as recent as any snapshot.
-pub(super) fn versions(api: &Api) -> Arc<Versions> {
+pub(super) fn versions(api: &Api) -> Arc<MemberVersions> {
     api.handle.versions.borrow().clone()
 }
 
 /// Converts the given members of a snapshot to their API form.
-pub(super) fn each<'a>(
+pub(super) fn to_api_members<'a>(
     snapshot: &'a Snapshot,
-    versions: &'a Versions,
+    versions: &'a MemberVersions,
     members: impl Iterator<Item = &'a Member> + 'a,
 ) -> impl Iterator<Item = api::VersionedMember> + 'a {
     let sources = sources(snapshot);
     members.map(move |member| api::VersionedMember {
-        member: shape(snapshot, member, &sources),
+        member: to_api_member(snapshot, member, &sources),
         version: versions.get(&member.id).map(ToString::to_string),
     })
 }
@@ -68,22 +68,22 @@ struct Filter {
     /// The roles to include; all if empty.
     roles: Vec<Role>,
     /// Tags that a member must have, with these values.
-    tags: Vec<Wanted>,
+    tags: Vec<RequiredTag>,
 }
 
 /// A tag key and the value that a member must have for it.
 #[derive(Debug)]
-struct Wanted {
+struct RequiredTag {
     key: TagKey,
     value: String,
 }
 
 impl Filter {
-    fn of(query: &Query) -> Result<Self, Problem> {
+    fn from_query(query: &Query) -> Result<Self, Problem> {
         let tag = |text: &str| {
-            let wanted = text
-                .split_once('=')
-                .and_then(|(key, value)| Some(Wanted { key: key.parse().ok()?, value: value.to_owned() }));
+            let wanted = text.split_once('=').and_then(|(key, value)| {
+                Some(RequiredTag { key: key.parse().ok()?, value: value.to_owned() })
+            });
             wanted.ok_or_else(|| {
                 Problem::bad_request(format!("`tag={text}` is not KEY=VALUE: write tag=zone=a"))
             })
@@ -99,7 +99,7 @@ impl Filter {
         self.statuses.is_empty() && self.roles.is_empty() && self.tags.is_empty()
     }
 
-    fn shows(&self, member: &Member) -> bool {
+    fn matches(&self, member: &Member) -> bool {
         (self.statuses.is_empty() || self.statuses.contains(&member.status))
             && (self.roles.is_empty() || self.roles.contains(&member.role))
             && self.tags.iter().all(|tag| member.tags.get(&tag.key) == Some(&tag.value))
@@ -112,17 +112,21 @@ fn sources(snapshot: &Snapshot) -> BTreeMap<SocketAddr, &'static str> {
     providers.flat_map(|provider| provider.addrs.iter().map(|addr| (*addr, provider.provider))).collect()
 }
 
-fn members(snapshot: &Snapshot, versions: &Versions, filter: &Filter) -> api::VersionedMembers {
-    let shown = snapshot.membership.members.values().filter(|member| filter.shows(member));
+fn members(snapshot: &Snapshot, versions: &MemberVersions, filter: &Filter) -> api::VersionedMembers {
+    let shown = snapshot.membership.members.values().filter(|member| filter.matches(member));
     api::VersionedMembers {
         cluster: snapshot.about.cluster.clone(),
         myself: snapshot.about.id,
         index: snapshot.membership.index,
-        members: each(snapshot, versions, shown).collect(),
+        members: to_api_members(snapshot, versions, shown).collect(),
     }
 }
 
-fn shape(snapshot: &Snapshot, member: &Member, sources: &BTreeMap<SocketAddr, &'static str>) -> api::Member {
+fn to_api_member(
+    snapshot: &Snapshot,
+    member: &Member,
+    sources: &BTreeMap<SocketAddr, &'static str>,
+) -> api::Member {
     let myself = member.id == snapshot.about.id;
     let heard = member.last_heard.map(|at| api::seconds(age(snapshot, at)));
     let unlisted = if myself { "self" } else { "gossip" };
@@ -137,7 +141,7 @@ fn shape(snapshot: &Snapshot, member: &Member, sources: &BTreeMap<SocketAddr, &'
         endpoints: member.endpoints.clone(),
         epoch: member.epoch,
         server: member.founding.server_up.map(ServerState::of),
-        since: time(&snapshot.about, member.since),
+        since: to_timestamp(&snapshot.about, member.since),
         last_heard_s: if myself { Some(0.0) } else { heard },
         degraded: member.degraded,
         rtt_s: member.rtt.map(|rtt| rtt.as_secs_f64()),
@@ -162,7 +166,7 @@ mod tests {
     use crate::http::sample;
 
     #[test]
-    fn a_member_is_told_whole() {
+    fn serialises_every_member_field() {
         let versions = [(sample::id(1), "1.2.3".into())].into();
         let shown =
             serde_json::to_value(members(&sample::snapshot(7), &versions, &Filter::default())).unwrap();
@@ -189,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn every_condition_must_hold() {
+    fn member_must_match_all_filters() {
         let snapshot = sample::snapshot(7);
         for (query, expected) in [
             ("status=alive,failed", vec!["node-1", "node-2"]),
@@ -199,8 +203,8 @@ mod tests {
             ("tag=none=", vec![]),
         ] {
             let query =
-                Query::of(&format!("/?{query}").parse().unwrap(), &["status", "role", "tag"]).unwrap();
-            let shown = members(&snapshot, &Versions::new(), &Filter::of(&query).unwrap());
+                Query::parse(&format!("/?{query}").parse().unwrap(), &["status", "role", "tag"]).unwrap();
+            let shown = members(&snapshot, &MemberVersions::new(), &Filter::from_query(&query).unwrap());
             let names: Vec<&str> = shown.members.iter().map(|it| it.member.name.as_str()).collect();
             assert_eq!(names, expected);
         }

@@ -19,18 +19,18 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use super::{answer::time, founding, state::Api};
+use super::{answer::to_timestamp, founding, state::Api};
 use crate::{
     api::founding::DecisionName,
-    budget::Use,
-    choice::Choice as _,
+    budget::QuotaUsage,
+    choice::StringEnum as _,
     counters::{Counter, Counters},
     log,
     membership::MemberStatus,
     notice::EventName,
-    process::Process,
+    process::ProcessStats,
     quorum::QuorumStatus,
-    servers::Seen,
+    servers::PolledServerStatus,
     snapshot::Snapshot,
 };
 
@@ -38,20 +38,20 @@ use crate::{
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// The empty label set, for a metric with a single sample.
-const NONE: [(&str, &str); 0] = [];
+const NO_LABELS: [(&str, &str); 0] = [];
 
 pub(super) async fn get(State(api): State<Api>, headers: HeaderMap) -> Response {
     let accepts = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let is_open = accepts.into_iter().any(|value| value.contains("application/openmetrics-text"));
     let snapshot = api.handle.snapshot();
-    let view = View {
+    let view = AgentMetricsCollector {
         has_heartbeat: api.shared.last_report.is_fresh_heartbeat(&snapshot),
         snapshot,
-        own: api.shared.untaken.use_now(),
-        readings: api.shared.configuration.now().readings,
+        unread_quota: api.shared.unread_quota.usage(),
+        config_loads: api.shared.configuration.now().readings,
     };
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(OfProcess(Process::now())));
+    registry.register_collector(Box::new(ProcessMetricsCollector(ProcessStats::current())));
     let agent = registry.sub_registry_with_prefix("chronik_agent");
     agent.register_collector(Box::new(view));
     api.shared.requests.register(agent);
@@ -79,9 +79,9 @@ fn declare_summary(page: &str) -> String {
 }
 
 /// An encoder that writes gauges and counters to the metrics response.
-struct Page<'e>(DescriptorEncoder<'e>);
+struct MetricsPageWriter<'e>(DescriptorEncoder<'e>);
 
-impl Page<'_> {
+impl MetricsPageWriter<'_> {
     /// Writes a gauge with one sample per label set.
     fn gauge<L: EncodeLabelSet, V: EncodeGaugeValue>(
         &mut self,
@@ -111,56 +111,60 @@ impl Page<'_> {
 
 /// The collector for the standard Prometheus `process_*` metrics: CPU time, memory and file descriptors.
 #[derive(Debug)]
-struct OfProcess(Option<Process>);
+struct ProcessMetricsCollector(Option<ProcessStats>);
 
-impl Collector for OfProcess {
+impl Collector for ProcessMetricsCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (Self(Some(process)), mut page) = (self, Page(encoder)) else { return Ok(()) };
-        let seconds = process.processors.as_secs_f64();
-        page.counter("process_cpu_seconds", "CPU time used by this process, in seconds.", [(NONE, seconds)])?;
+        let (Self(Some(process)), mut page) = (self, MetricsPageWriter(encoder)) else { return Ok(()) };
+        let seconds = process.cpu_time.as_secs_f64();
+        page.counter(
+            "process_cpu_seconds",
+            "CPU time used by this process, in seconds.",
+            [(NO_LABELS, seconds)],
+        )?;
         page.gauge(
             "process_resident_memory_bytes",
             "Resident memory of this process, in bytes.",
-            [(NONE, process.resident)],
+            [(NO_LABELS, process.resident_bytes)],
         )?;
         page.gauge(
             "process_open_fds",
             "Open file descriptors of this process.",
-            [(NONE, process.descriptors)],
+            [(NO_LABELS, process.open_fds)],
         )
     }
 }
 
 /// The collector for the agent's own metrics, taken from one snapshot.
 #[derive(Debug)]
-struct View {
+struct AgentMetricsCollector {
     snapshot: Arc<Snapshot>,
     /// True if the local server has sent a heartbeat recently, even if only one.
     has_heartbeat: bool,
     /// The usage of the API's quota on unread responses.
-    own: Use,
+    unread_quota: QuotaUsage,
     /// Number of times that the configuration was read.
-    readings: u64,
+    config_loads: u64,
 }
 
-impl Collector for View {
+impl Collector for AgentMetricsCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (page, snapshot) = (&mut Page(encoder), &*self.snapshot);
-        agent(page, snapshot)?;
-        members(page, snapshot)?;
-        quorum(page, snapshot)?;
-        bootstrap(page, snapshot)?;
-        server(page, snapshot, self.has_heartbeat)?;
-        discovery(page, snapshot)?;
-        budgets(page, || snapshot.budgets.iter().chain([&self.own]))?;
-        told(page, snapshot)?;
+        let (page, snapshot) = (&mut MetricsPageWriter(encoder), &*self.snapshot);
+        write_agent_metrics(page, snapshot)?;
+        write_member_metrics(page, snapshot)?;
+        write_quorum_metrics(page, snapshot)?;
+        write_bootstrap_metrics(page, snapshot)?;
+        write_server_metrics(page, snapshot, self.has_heartbeat)?;
+        write_discovery_metrics(page, snapshot)?;
+        write_quota_metrics(page, || snapshot.budgets.iter().chain([&self.unread_quota]))?;
+        write_event_and_io_metrics(page, snapshot)?;
         let help = "Number of times the configuration was loaded, including at startup.";
-        page.counter("config_readings", help, [(NONE, self.readings)])?;
-        counters(page, snapshot)
+        page.counter("config_readings", help, [(NO_LABELS, self.config_loads)])?;
+        write_counter_metrics(page, snapshot)
     }
 }
 
-fn agent(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
+fn write_agent_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -> fmt::Result {
     let (about, myself) = (&snapshot.about, snapshot.myself());
     let labels = [
         ("cluster", about.cluster.to_string()),
@@ -172,19 +176,19 @@ fn agent(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     ];
     page.gauge("info", "Always 1; the labels say which agent this is.", [(labels, 1_u32)])?;
     let help = "When the agent started, in seconds since the Unix epoch.";
-    page.gauge("start_time_seconds", help, [(NONE, unix(snapshot, about.started.instant))])?;
+    page.gauge("start_time_seconds", help, [(NO_LABELS, unix_seconds(snapshot, about.started.instant))])?;
     let help = "Whether the agent has ever been in contact with another one.";
-    page.gauge("joined", help, [(NONE, u32::from(snapshot.joined))])
+    page.gauge("joined", help, [(NO_LABELS, u32::from(snapshot.joined))])
 }
 
 /// Converts an instant to seconds since the Unix epoch, with millisecond precision.
-fn unix(snapshot: &Snapshot, at: std::time::Instant) -> f64 {
+fn unix_seconds(snapshot: &Snapshot, at: std::time::Instant) -> f64 {
     #[expect(clippy::cast_precision_loss, reason = "exact for the next 200,000 years")]
-    let ms = time(&snapshot.about, at).0.as_millisecond() as f64;
+    let ms = to_timestamp(&snapshot.about, at).0.as_millisecond() as f64;
     ms / 1000.0
 }
 
-fn members(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
+fn write_member_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -> fmt::Result {
     use MemberStatus::{Alive, Failed, Left, Suspect};
     let members = || snapshot.membership.members.values();
     let count = |status| members().filter(|member| member.status == status).count();
@@ -192,7 +196,7 @@ fn members(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
         [Alive, Suspect, Failed, Left].map(|status| ([("status", status.to_string())], count(status)));
     page.gauge("members", "Members known to this agent, by status.", counts)?;
     let help = "Number of membership changes visible to API clients.";
-    page.gauge("membership_index", help, [(NONE, snapshot.membership.index)])?;
+    page.gauge("membership_index", help, [(NO_LABELS, snapshot.membership.index)])?;
     let mut rtts: Vec<Duration> = members().filter_map(|member| member.rtt).collect();
     rtts.sort_unstable();
     let help = "Quantiles of the latest round-trip time to each member. There is no sum or count.";
@@ -203,10 +207,10 @@ fn members(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     page.gauge("rtt_seconds", help, quantiles)?;
     let help = "This agent's estimate of the error in its round-trip time predictions; absent before the first probe.";
     let own = snapshot.myself().and_then(|member| member.coordinate);
-    page.gauge("coordinate_error", help, own.map(|own| (NONE, (own.error() * 1000.0).round() / 1000.0)))
+    page.gauge("coordinate_error", help, own.map(|own| (NO_LABELS, (own.error() * 1000.0).round() / 1000.0)))
 }
 
-fn quorum(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
+fn write_quorum_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -> fmt::Result {
     use QuorumStatus::{Conflict, Forming, Lost, Quorate};
     let quorum = &snapshot.quorum;
     let statuses = [(Forming, "forming"), (Quorate, "quorate"), (Lost, "lost"), (Conflict, "conflict")];
@@ -218,19 +222,19 @@ fn quorum(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
         ("voters_required", "Voters that must be alive for a majority.", quorum.required),
         ("quorum_stale", "Whether this agent's view of the quorum is stale.", usize::from(quorum.stale)),
     ] {
-        page.gauge(name, help, [(NONE, value)])?;
+        page.gauge(name, help, [(NO_LABELS, value)])?;
     }
     let away = snapshot.notices.quorum_away(snapshot.taken).as_secs_f64();
-    page.counter("quorum_lost_seconds", "Total time without a quorum.", [(NONE, away)])
+    page.counter("quorum_lost_seconds", "Total time without a quorum.", [(NO_LABELS, away)])
 }
 
-fn bootstrap(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
+fn write_bootstrap_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -> fmt::Result {
     let facts = founding::summary(&snapshot.founding);
     let decisions = DecisionName::ALL
         .iter()
         .map(|decision| ([("decision", decision.as_str())], u32::from(facts.decision == *decision)));
     page.gauge("bootstrap_decision", "1 for the current bootstrap decision, 0 for the others.", decisions)?;
-    let codes = founding::codes(&snapshot.founding).into_iter().map(|code| ([("code", code)], 1_u32));
+    let codes = founding::reason_codes(&snapshot.founding).into_iter().map(|code| ([("code", code)], 1_u32));
     page.gauge("bootstrap_reason", "1 for each active wait, conflict or fault reason code.", codes)?;
     let cluster = facts.cluster_id.map(|id| ([("cluster_id", id.to_string())], 1_u32));
     page.gauge("cluster_info", "1 if a cluster is known; the label holds its id.", cluster)?;
@@ -244,18 +248,24 @@ fn bootstrap(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
         ("established", "Whether a server has reported that the cluster exists.", facts.established.into()),
         ("config_index", "Index of the latest known voter configuration.", facts.config_index),
     ] {
-        page.gauge(name, help, [(NONE, value)])?;
+        page.gauge(name, help, [(NO_LABELS, value)])?;
     }
     Ok(())
 }
 
 /// Writes the local server's metrics. Samples with unknown values are omitted.
-fn server(page: &mut Page<'_>, snapshot: &Snapshot, has_heartbeat: bool) -> fmt::Result {
+fn write_server_metrics(
+    page: &mut MetricsPageWriter<'_>,
+    snapshot: &Snapshot,
+    has_heartbeat: bool,
+) -> fmt::Result {
     let up = snapshot.myself().and_then(|member| member.founding.server_up);
     let up = up.or(has_heartbeat.then_some(true)).map(u64::from);
     let seen = snapshot.server.as_deref();
     let answering = seen.filter(|seen| seen.answers);
-    let leads = |seen: &Seen| seen.leader.as_ref().is_some_and(|leader| leader.id == Some(snapshot.about.id));
+    let leads = |seen: &PolledServerStatus| {
+        seen.leader.as_ref().is_some_and(|leader| leader.id == Some(snapshot.about.id))
+    };
     let troubles = seen.map(|seen| seen.troubles.len() as u64);
     for (name, help, value) in [
         ("server_up", "Whether the local server sends heartbeats or responds; absent if unknown.", up),
@@ -276,12 +286,12 @@ fn server(page: &mut Page<'_>, snapshot: &Snapshot, has_heartbeat: bool) -> fmt:
         ),
         ("server_troubles", "Problems with the local server reported by its driver.", troubles),
     ] {
-        page.gauge(name, help, value.map(|value| (NONE, value)))?;
+        page.gauge(name, help, value.map(|value| (NO_LABELS, value)))?;
     }
     Ok(())
 }
 
-fn discovery(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
+fn write_discovery_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -> fmt::Result {
     // Label each provider by its position among the --retry-join flags, because the spec itself may be long.
     let reports = || (1_u32..).zip(&snapshot.discovery.providers);
     let labels =
@@ -293,7 +303,7 @@ fn discovery(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     let addrs = reports().map(|(number, report)| (labels(number, report.provider), report.addrs.len()));
     page.gauge("provider_addrs", "Addresses returned by the last successful poll.", addrs)?;
     let answered = reports().filter_map(|(number, report)| {
-        Some((labels(number, report.provider), unix(snapshot, report.answered?)))
+        Some((labels(number, report.provider), unix_seconds(snapshot, report.answered?)))
     });
     page.gauge(
         "provider_answered_seconds",
@@ -305,17 +315,20 @@ fn discovery(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     page.gauge("provider_poll_seconds", "How long the last poll took.", took)
 }
 
-fn budgets<'a, I: Iterator<Item = &'a Use>>(page: &mut Page<'_>, all: impl Fn() -> I) -> fmt::Result {
-    let name = |budget: &Use| [("budget", budget.name)];
+fn write_quota_metrics<'a, I: Iterator<Item = &'a QuotaUsage>>(
+    page: &mut MetricsPageWriter<'_>,
+    all: impl Fn() -> I,
+) -> fmt::Result {
+    let name = |quota: &QuotaUsage| [("budget", quota.name)];
     let help = "Current usage of a resource that this agent limits for peers and clients.";
-    page.gauge("budget_used", help, all().map(|budget| (name(budget), budget.used)))?;
-    page.gauge("budget_limit", "Limit on the resource.", all().map(|budget| (name(budget), budget.limit)))?;
-    let refused = all().map(|budget| (name(budget), budget.refused));
+    page.gauge("budget_used", help, all().map(|quota| (name(quota), quota.used)))?;
+    page.gauge("budget_limit", "Limit on the resource.", all().map(|quota| (name(quota), quota.limit)))?;
+    let refused = all().map(|quota| (name(quota), quota.refused));
     page.counter("budget_refused", "Requests refused because the resource limit was reached.", refused)
 }
 
 /// Writes the counters for operator events, log lines and state file writes.
-fn told(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
+fn write_event_and_io_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -> fmt::Result {
     let notices =
         EventName::ALL.iter().map(|event| ([("event", event.word())], snapshot.notices.count(*event)));
     page.counter(
@@ -326,20 +339,20 @@ fn told(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     let lines = log::lines().map(|(level, lines)| ([("level", level.as_str().to_lowercase())], lines));
     page.counter("log_lines", "Lines in the log of this process, by level.", lines)?;
     let writes = snapshot.writes;
-    page.counter("state_writes", "Writes of this agent's state file.", [(NONE, writes.ended)])?;
-    page.counter("state_writes_failed", "Failed writes of the state file.", [(NONE, writes.failed)])?;
+    page.counter("state_writes", "Writes of this agent's state file.", [(NO_LABELS, writes.ended)])?;
+    page.counter("state_writes_failed", "Failed writes of the state file.", [(NO_LABELS, writes.failed)])?;
     page.counter(
         "state_write_seconds",
         "Total time spent writing the state file.",
-        [(NONE, writes.took.as_secs_f64())],
+        [(NO_LABELS, writes.took.as_secs_f64())],
     )
 }
 
-fn counters(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
+fn write_counter_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -> fmt::Result {
     let is_encrypted = !snapshot.encryption.keys.is_empty();
-    page.gauge("encrypted", "Whether gossip is encrypted.", [(NONE, u32::from(is_encrypted))])?;
+    page.gauge("encrypted", "Whether gossip is encrypted.", [(NO_LABELS, u32::from(is_encrypted))])?;
     for Counter { name, help, value } in Counters::TABLE {
-        page.counter(name, help, [(NONE, value(&snapshot.counters))])?;
+        page.counter(name, help, [(NO_LABELS, value(&snapshot.counters))])?;
     }
     Ok(())
 }
@@ -350,12 +363,12 @@ mod tests {
     use crate::http::sample;
 
     #[test]
-    fn the_text_is_the_one_that_dashboards_read() {
-        let view = View {
+    fn output_matches_golden_file() {
+        let view = AgentMetricsCollector {
             snapshot: Arc::new(sample::snapshot(7)),
             has_heartbeat: false,
-            own: Use { name: "api_bytes", used: 0, limit: 9, refused: 2 },
-            readings: 1,
+            unread_quota: QuotaUsage { name: "api_bytes", used: 0, limit: 9, refused: 2 },
+            config_loads: 1,
         };
         let mut registry = Registry::with_prefix("chronik_agent");
         registry.register_collector(Box::new(view));

@@ -6,17 +6,17 @@ use axum::{
     response::Response,
 };
 
-use super::{answer::Answer, json::json, problem::Problem, query::Query, state::Api};
+use super::{answer::IndexedResponse, json::json, problem::Problem, query::Query, state::Api};
 use crate::{
     api::notices::{Notice, Notices},
     snapshot::Snapshot,
 };
 
 pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    let query = Query::of(&uri, &[])?;
+    let query = Query::parse(&uri, &[])?;
     let index = |snapshot: &Snapshot| snapshot.notices.last();
     let snapshot = api.snapshot(&query, index).await?;
     let notices = snapshot.notices.after(0).map(|notice| Notice::of(notice, &snapshot.about));
     let body = json(&Notices { index: index(&snapshot), notices: notices.collect() });
-    Ok(Answer::new(&snapshot, index(&snapshot), body).to_client(&headers))
+    Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).to_response(&headers))
 }

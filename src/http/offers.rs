@@ -2,63 +2,74 @@
 //! gone.
 
 use crate::{
-    api::{Time, words as shape},
-    bootstrap::{Consent, Offer, Said, Speaker, SpeakerName, Uttered},
+    api::{Time, words as schema},
+    bootstrap::{Author, AuthorName, DirectiveAction, DirectiveSummary, OverrideProposal, OverrideReply},
     node::NodeId,
 };
 
 /// Converts a bootstrap override to its API form.
-pub(super) fn shown(offer: &Offer) -> shape::Offer {
-    let founding = &offer.founding;
-    let missing = founding.founders().iter().filter_map(|founder| {
-        let said = offer.missing.get(&founder.id)?.as_ref();
+pub(super) fn to_api_override(proposal: &OverrideProposal) -> schema::OverrideDirective {
+    let initial_config = &proposal.founding;
+    let missing = initial_config.founders().iter().filter_map(|founder| {
+        let said = proposal.missing.get(&founder.id)?.as_ref();
         let knows =
-            said.map(|said| if let Consent::Unnamed(clusters) = said { clusters.clone() } else { [].into() });
-        Some(shape::MissingFounder {
+            said.map(
+                |said| if let OverrideReply::Unnamed(clusters) = said { clusters.clone() } else { [].into() },
+            );
+        Some(schema::MissingFounder {
             id: founder.id,
             name: founder.name.clone(),
             why: said.map(ToString::to_string),
-            unsaid: said == Some(&Consent::Unsaid),
+            unsaid: said == Some(&OverrideReply::Unsaid),
             knows: knows.unwrap_or_default().into_iter().collect(),
         })
     });
-    let operator = founding.operator().cloned().unwrap_or_default();
-    shape::Offer {
-        cluster_id: founding.id(),
-        said: said(founding.ballot().node, &operator.by),
-        founders: founding.ids().collect(),
+    let operator = initial_config.operator().cloned().unwrap_or_default();
+    schema::OverrideDirective {
+        cluster_id: initial_config.id(),
+        said: to_directive_origin(initial_config.ballot().node, &operator.by),
+        founders: initial_config.ids().collect(),
         ends: operator.overrides.into_iter().collect(),
-        complete: offer.missing.is_empty(),
+        complete: proposal.missing.is_empty(),
         missing: missing.collect(),
     }
 }
 
 /// Returns the directives that declare an agent permanently gone, in their API form.
-pub(super) fn vouched(words: &[Uttered]) -> Vec<shape::Vouched> {
-    let vouched = |word: &Uttered| {
-        Some(shape::Vouched { gone: word.said.gone()?.to_string(), said: said(word.node, &word.by) })
+pub(super) fn gone_agent_directives(directives: &[DirectiveSummary]) -> Vec<schema::GoneAgentDirective> {
+    let vouched = |directive: &DirectiveSummary| {
+        Some(schema::GoneAgentDirective {
+            gone: directive.said.gone()?.to_string(),
+            said: to_directive_origin(directive.node, &directive.by),
+        })
     };
-    words.iter().filter_map(vouched).collect()
+    directives.iter().filter_map(vouched).collect()
 }
 
 /// Returns the directives that keep or retire clusters, in their API form.
-pub(super) fn resolved(words: &[Uttered]) -> Vec<shape::Resolved> {
-    let resolved = |word: &Uttered| {
-        let (keep, given_up) = match &word.said {
-            Said::Keep { kept, given_up } => (Some(*kept), given_up.iter().copied().collect()),
-            Said::Over(id) => (None, vec![*id]),
-            Said::GoneId(_) | Said::GoneAddr(_) | Said::Forgotten(_) => return None,
+pub(super) fn resolve_directives(directives: &[DirectiveSummary]) -> Vec<schema::ResolveDirective> {
+    let resolved = |directive: &DirectiveSummary| {
+        let (keep, given_up) = match &directive.said {
+            DirectiveAction::Keep { kept, given_up } => (Some(*kept), given_up.iter().copied().collect()),
+            DirectiveAction::Over(id) => (None, vec![*id]),
+            DirectiveAction::GoneId(_) | DirectiveAction::GoneAddr(_) | DirectiveAction::Forgotten(_) => {
+                return None;
+            }
         };
-        Some(shape::Resolved { keep, given_up, said: said(word.node, &word.by) })
+        Some(schema::ResolveDirective {
+            keep,
+            given_up,
+            said: to_directive_origin(directive.node, &directive.by),
+        })
     };
-    words.iter().filter_map(resolved).collect()
+    directives.iter().filter_map(resolved).collect()
 }
 
-fn said(node: NodeId, speaker: &Speaker) -> shape::Said {
-    let at = i64::try_from(speaker.at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    shape::Said {
+fn to_directive_origin(node: NodeId, author: &Author) -> schema::DirectiveOrigin {
+    let at = i64::try_from(author.at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    schema::DirectiveOrigin {
         said_at: node,
-        by: speaker.by.as_ref().map(|SpeakerName(name)| name.clone()),
+        by: author.by.as_ref().map(|AuthorName(name)| name.clone()),
         at: Time(at.unwrap_or_default()),
     }
 }

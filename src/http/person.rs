@@ -11,9 +11,9 @@ use crate::node::PersonName;
 
 /// The operator's name from the `From` header, if the request has one.
 #[derive(Debug)]
-pub(super) struct Person(pub(super) Option<PersonName>);
+pub(super) struct OperatorFromHeader(pub(super) Option<PersonName>);
 
-impl<S: Sync> FromRequestParts<S> for Person {
+impl<S: Sync> FromRequestParts<S> for OperatorFromHeader {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {

@@ -14,11 +14,11 @@ use axum::{
 use super::json::json;
 use crate::{
     api,
-    handle::{NotDone, Stopped, Unwritten},
+    handle::{HandleError, Stopped, Unwritten},
 };
 
 /// The `Retry-After` value, in seconds, sent with 429 and 503 responses.
-const SOON: HeaderValue = HeaderValue::from_static("1");
+const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
 
 /// An API error: an HTTP status code and a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,12 +55,12 @@ impl From<Unwritten> for Problem {
     }
 }
 
-impl<R: Display> From<NotDone<R>> for Problem {
-    fn from(not_done: NotDone<R>) -> Self {
+impl<R: Display> From<HandleError<R>> for Problem {
+    fn from(not_done: HandleError<R>) -> Self {
         match not_done {
-            NotDone::Stopped(stopped) => stopped.into(),
-            NotDone::Unwritten(unwritten) => unwritten.into(),
-            NotDone::Refused(refused) => Self::conflict(&refused),
+            HandleError::Stopped(stopped) => stopped.into(),
+            HandleError::Unwritten(unwritten) => unwritten.into(),
+            HandleError::Refused(refused) => Self::conflict(&refused),
         }
     }
 }
@@ -78,7 +78,7 @@ impl IntoResponse for Problem {
         let kind = HeaderValue::from_static("application/problem+json");
         response.headers_mut().insert(CONTENT_TYPE, kind);
         if matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
-            response.headers_mut().insert(RETRY_AFTER, SOON);
+            response.headers_mut().insert(RETRY_AFTER, RETRY_AFTER_SECONDS);
         }
         response
     }

@@ -6,10 +6,10 @@ use axum::http::Uri;
 use chronik_providers::nearest;
 
 use super::{
-    bounds::{WAIT_DEFAULT, WAIT_MAX},
+    bounds::{DEFAULT_LONG_POLL_WAIT, MAX_LONG_POLL_WAIT},
     problem::Problem,
 };
-use crate::choice::Choice;
+use crate::choice::StringEnum;
 
 /// The long-polling parameters, which every `GET` endpoint with an index accepts.
 const POLL_KEYS: [&str; 2] = ["index", "wait"];
@@ -18,21 +18,21 @@ const POLL_KEYS: [&str; 2] = ["index", "wait"];
 #[derive(Debug)]
 pub(super) struct Query(Vec<(String, String)>);
 
-/// A long poll: the response is sent once the resource's index differs from `index`, or after `wait` at the latest.
+/// A long poll: the response is sent once the resource's index differs from `index`, or after `parse_wait` at the latest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Poll {
+pub(super) struct LongPollParams {
     pub(super) index: u64,
     pub(super) wait: Duration,
 }
 
 impl Query {
     /// Parses the query string. Rejects keys other than those in `known` and the long-polling parameters.
-    pub(super) fn of(uri: &Uri, known: &[&str]) -> Result<Self, Problem> {
+    pub(super) fn parse(uri: &Uri, known: &[&str]) -> Result<Self, Problem> {
         let pairs: Vec<_> =
             form_urlencoded::parse(uri.query().unwrap_or("").as_bytes()).into_owned().collect();
         for (key, _) in &pairs {
             if !known.contains(&key.as_str()) && !POLL_KEYS.contains(&key.as_str()) {
-                return Err(unknown(key, known));
+                return Err(unknown_key_error(key, known));
             }
         }
         Ok(Self(pairs))
@@ -54,7 +54,7 @@ impl Query {
 
     /// Parses the repeated or comma-separated values of `key` as enum variants. Returns an empty list if the key is
     /// absent.
-    pub(super) fn choices<T: Choice>(&self, key: &str) -> Result<Vec<T>, Problem> {
+    pub(super) fn choices<T: StringEnum>(&self, key: &str) -> Result<Vec<T>, Problem> {
         self.all(key)
             .flat_map(|value| value.split(','))
             .map(|value| {
@@ -70,7 +70,7 @@ impl Query {
     }
 
     /// Returns the long-polling parameters, or `None` if the request has no `index`.
-    pub(super) fn poll(&self) -> Result<Option<Poll>, Problem> {
+    pub(super) fn poll(&self) -> Result<Option<LongPollParams>, Problem> {
         let index = self.one("index")?.map(|text| {
             text.parse().map_err(|_| {
                 Problem::bad_request(format!(
@@ -79,9 +79,11 @@ impl Query {
                 ))
             })
         });
-        let wait = self.one("wait")?.map(wait).transpose()?;
+        let wait = self.one("wait")?.map(parse_wait).transpose()?;
         match (index.transpose()?, wait) {
-            (Some(index), wait) => Ok(Some(Poll { index, wait: wait.unwrap_or(WAIT_DEFAULT) })),
+            (Some(index), wait) => {
+                Ok(Some(LongPollParams { index, wait: wait.unwrap_or(DEFAULT_LONG_POLL_WAIT) }))
+            }
             (None, Some(_)) => Err(Problem::bad_request(
                 "`wait` needs `index`: send the X-Chronik-Index of the last response with it",
             )),
@@ -90,20 +92,20 @@ impl Query {
     }
 }
 
-fn unknown(key: &str, known: &[&str]) -> Problem {
+fn unknown_key_error(key: &str, known: &[&str]) -> Problem {
     let all: Vec<&str> = known.iter().copied().chain(POLL_KEYS).collect();
     let remedy = nearest(key, all.iter().copied())
         .map_or_else(|| format!("valid keys: {}", all.join(", ")), |near| format!("did you mean `{near}`?"));
     Problem::bad_request(format!("unknown query key `{key}`: {remedy}"))
 }
 
-fn wait(text: &str) -> Result<Duration, Problem> {
+fn parse_wait(text: &str) -> Result<Duration, Problem> {
     let wait = humantime::parse_duration(text).map_err(|_| {
         Problem::bad_request(format!(
             "`wait={text}` is not a valid duration: write it as 30s, 500ms or 2m, at most 10m"
         ))
     })?;
-    if wait > WAIT_MAX {
+    if wait > MAX_LONG_POLL_WAIT {
         return Err(Problem::bad_request(format!(
             "`wait={text}` is too long: wait at most 10m, then repeat the request"
         )));
@@ -118,16 +120,16 @@ mod tests {
 
     fn query(text: &str) -> Result<Query, Problem> {
         let uri = Uri::try_from(format!("/v1/members?{text}"));
-        Query::of(&uri.unwrap_or_default(), &["status", "role", "tag"])
+        Query::parse(&uri.unwrap_or_default(), &["status", "role", "tag"])
     }
 
     #[test]
-    fn a_poll_has_an_index_and_a_bounded_wait() {
+    fn long_poll_requires_index_and_limits_wait() {
         let poll = |text| query(text).and_then(|query| query.poll());
         let wait = Duration::from_secs(2);
-        assert_eq!(poll("index=7&wait=2s"), Ok(Some(Poll { index: 7, wait })));
-        let wait = WAIT_DEFAULT;
-        assert_eq!(poll("index=7"), Ok(Some(Poll { index: 7, wait })));
+        assert_eq!(poll("index=7&wait=2s"), Ok(Some(LongPollParams { index: 7, wait })));
+        let wait = DEFAULT_LONG_POLL_WAIT;
+        assert_eq!(poll("index=7"), Ok(Some(LongPollParams { index: 7, wait })));
         assert_eq!(poll(""), Ok(None));
         for (text, detail) in [
             ("wait=2s", "`wait` needs `index`: send the X-Chronik-Index of the last response with it"),
@@ -147,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_keys_and_values_name_the_nearest() {
+    fn suggests_nearest_match_for_unknown_key_or_value() {
         let detail = "unknown query key `state`: did you mean `status`?";
         assert_eq!(query("state=alive").unwrap_err(), Problem::bad_request(detail));
         let detail = "unknown query key `q`: valid keys: status, role, tag, index, wait";

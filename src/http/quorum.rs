@@ -10,35 +10,35 @@ use axum::{
 use bytes::Bytes;
 
 use super::{
-    answer::{Answer, time},
+    answer::{IndexedResponse, to_timestamp},
     json::json,
     problem::Problem,
     query::Query,
-    rendered::Rendered,
+    rendered::ApiResponseCache,
     state::Api,
 };
 use crate::{api, snapshot::Snapshot};
 
 pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    let query = Query::of(&uri, &[])?;
+    let query = Query::parse(&uri, &[])?;
     let index = |snapshot: &Snapshot| snapshot.quorum.index;
     let snapshot = api.snapshot(&query, index).await?;
-    let body = rendered(&api.shared.rendered, &snapshot);
-    Ok(Answer::new(&snapshot, index(&snapshot), body).to_client(&headers))
+    let body = cached_body(&api.shared.response_cache, &snapshot);
+    Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).to_response(&headers))
 }
 
 /// Returns the JSON body of `GET /v1/quorum`, cached per snapshot.
-pub(super) fn rendered(cache: &Rendered, snapshot: &Arc<Snapshot>) -> Bytes {
-    cache.of(snapshot).quorum.get_or_init(|| json(&quorum(snapshot))).clone()
+pub(super) fn cached_body(cache: &ApiResponseCache, snapshot: &Arc<Snapshot>) -> Bytes {
+    cache.entry(snapshot).quorum.get_or_init(|| json(&quorum(snapshot))).clone()
 }
 
 fn quorum(snapshot: &Snapshot) -> api::Quorum {
     let quorum = &snapshot.quorum;
-    let missing = quorum.missing.iter().map(|missing| api::Missing {
+    let missing = quorum.missing.iter().map(|missing| api::UnavailableVoter {
         id: missing.id,
         name: missing.name.clone(),
         status: missing.status,
-        since: missing.since.map(|since| time(&snapshot.about, since)),
+        since: missing.since.map(|since| to_timestamp(&snapshot.about, since)),
     });
     api::Quorum {
         index: quorum.index,

@@ -12,49 +12,54 @@ use axum::{
 };
 use rustix::net::sockopt;
 
-use super::{answer::Answer, json::json, problem::Problem, query::Query, state::Api};
+use super::{answer::IndexedResponse, json::json, problem::Problem, query::Query, state::Api};
 use crate::{
     api::reachability::{Origin, Reachability, Target, Transport},
-    council::{MOST, Way},
+    council::{MOST, ProbedPath},
     machine::way_to,
     membership::{Member, Membership, Reach},
     node::Role,
 };
 
 /// The combined size of the IP and UDP headers, in bytes.
-const IPV4_AND_UDP: u32 = 28;
-const IPV6_AND_UDP: u32 = 48;
+const IPV4_UDP_HEADER_BYTES: u32 = 28;
+const IPV6_UDP_HEADER_BYTES: u32 = 48;
 
 pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    Query::of(&uri, &[])?;
+    Query::parse(&uri, &[])?;
     let snapshot = api.handle.snapshot();
     let (me, members) = (snapshot.about.id, &snapshot.membership);
     let mut shown: Vec<&Member> = members.active().collect();
     shown.sort_by_key(|member| (member.id != me, member.role != Role::Server));
     let left_out = shown.len().saturating_sub(MOST);
     shown.truncate(MOST);
-    let accounts = api.handle.survey_ways(shown.iter().map(|member| member.id).collect()).await?;
+    let reports = api.handle.survey_ways(shown.iter().map(|member| member.id).collect()).await?;
     let others: Vec<&Member> = shown.into_iter().filter(|member| member.id != me).collect();
     let own = others.iter().copied().filter_map(way_to).filter_map(|way| {
         let addr = members.members.get(&way.to)?.addr;
-        Some(Target { datagram_bytes: largest_datagram(addr), ..to(&way, members)? })
+        Some(Target { datagram_bytes: largest_datagram(addr), ..to_api_target(&way, members)? })
     });
-    let mut from: Vec<Origin> =
-        members.members.get(&me).map(|member| row(member, true, own.collect())).into_iter().collect();
+    let mut from: Vec<Origin> = members
+        .members
+        .get(&me)
+        .map(|member| to_api_origin(member, true, own.collect()))
+        .into_iter()
+        .collect();
     from.extend(others.iter().map(|member| {
-        let ways = accounts.get(&member.id).into_iter().flat_map(|account| &account.ways);
-        let ways = ways.filter_map(|way| to(way, members));
-        row(member, accounts.contains_key(&member.id), ways.collect())
+        let ways = reports.get(&member.id).into_iter().flat_map(|report| &report.ways);
+        let ways = ways.filter_map(|way| to_api_target(way, members));
+        to_api_origin(member, reports.contains_key(&member.id), ways.collect())
     }));
     let index = members.index;
-    Ok(Answer::by_content(index, json(&Reachability { from, left_out })).to_client(&headers))
+    Ok(IndexedResponse::with_content_etag(index, json(&Reachability { from, left_out }))
+        .to_response(&headers))
 }
 
-fn row(member: &Member, answers: bool, to: Vec<Target>) -> Origin {
+fn to_api_origin(member: &Member, answers: bool, to: Vec<Target>) -> Origin {
     Origin { id: member.id, name: member.name.clone(), answers, to }
 }
 
-fn to(way: &Way, members: &Membership) -> Option<Target> {
+fn to_api_target(way: &ProbedPath, members: &Membership) -> Option<Target> {
     let by = way.by.map(|by| match by {
         Reach::Datagram => Transport::Udp,
         Reach::Stream => Transport::Tcp,
@@ -65,7 +70,7 @@ fn to(way: &Way, members: &Membership) -> Option<Target> {
     Some(Target { id: way.to, name, by, rtt_s, datagram_bytes: None })
 }
 
-/// Returns the largest UDP payload that can be sent to `to` unfragmented. It is based on the kernel's path MTU, which
+/// Returns the largest UDP payload that can be sent to `to_api_target` unfragmented. It is based on the kernel's path MTU, which
 /// the kernel learns from earlier traffic.
 fn largest_datagram(to: SocketAddr) -> Option<u32> {
     // Connecting a UDP socket sends no packets.
@@ -76,7 +81,7 @@ fn largest_datagram(to: SocketAddr) -> Option<u32> {
     let socket = socket.ok()?;
     socket.connect(to).ok()?;
     match to {
-        SocketAddr::V4(_) => sockopt::ip_mtu(&socket).ok()?.checked_sub(IPV4_AND_UDP),
-        SocketAddr::V6(_) => sockopt::ipv6_mtu(&socket).ok()?.checked_sub(IPV6_AND_UDP),
+        SocketAddr::V4(_) => sockopt::ip_mtu(&socket).ok()?.checked_sub(IPV4_UDP_HEADER_BYTES),
+        SocketAddr::V6(_) => sockopt::ipv6_mtu(&socket).ok()?.checked_sub(IPV6_UDP_HEADER_BYTES),
     }
 }

@@ -9,14 +9,14 @@ use crate::snapshot::Snapshot;
 
 /// The response cache for the newest snapshot that a client has requested.
 #[derive(Debug)]
-pub(super) struct Rendered(watch::Sender<Arc<Answers>>);
+pub(super) struct ApiResponseCache(watch::Sender<Arc<CachedResponseBodies>>);
 
 /// The cached response bodies for one snapshot, each serialised on first use.
 #[derive(Debug, Default)]
-pub(super) struct Answers {
+pub(super) struct CachedResponseBodies {
     /// The snapshot that these bodies belong to. A weak reference prevents reuse of its address without keeping its
     /// content alive.
-    of: Weak<Snapshot>,
+    for_snapshot: Weak<Snapshot>,
     /// The body of `GET /v1/members` without filters.
     pub(super) members: OnceLock<Bytes>,
     /// The body of `GET /v1/quorum`.
@@ -25,34 +25,34 @@ pub(super) struct Answers {
     pub(super) bootstrap: OnceLock<Bytes>,
 }
 
-impl Answers {
-    fn of(snapshot: &Arc<Snapshot>) -> Self {
-        Self { of: Arc::downgrade(snapshot), ..Self::default() }
+impl CachedResponseBodies {
+    fn for_snapshot(snapshot: &Arc<Snapshot>) -> Self {
+        Self { for_snapshot: Arc::downgrade(snapshot), ..Self::default() }
     }
 
-    fn are_of(&self, snapshot: &Arc<Snapshot>) -> bool {
-        self.of.as_ptr() == Arc::as_ptr(snapshot)
+    fn is_for(&self, snapshot: &Arc<Snapshot>) -> bool {
+        self.for_snapshot.as_ptr() == Arc::as_ptr(snapshot)
     }
 }
 
-impl Rendered {
+impl ApiResponseCache {
     pub(super) fn new() -> Self {
         Self(watch::Sender::default())
     }
 
     /// Returns the cache entry for `snapshot`. Only the entry of the newest requested snapshot is kept; an older
     /// snapshot gets a temporary entry.
-    pub(super) fn of(&self, snapshot: &Arc<Snapshot>) -> Arc<Answers> {
+    pub(super) fn entry(&self, snapshot: &Arc<Snapshot>) -> Arc<CachedResponseBodies> {
         let known = self.0.borrow().clone();
-        if known.are_of(snapshot) {
+        if known.is_for(snapshot) {
             return known;
         }
-        let mut answers = Arc::new(Answers::of(snapshot));
+        let mut answers = Arc::new(CachedResponseBodies::for_snapshot(snapshot));
         self.0.send_if_modified(|latest| {
-            if latest.are_of(snapshot) {
+            if latest.is_for(snapshot) {
                 // A concurrent request has already created the entry.
                 answers = latest.clone();
-            } else if latest.of.upgrade().is_none_or(|before| before.taken <= snapshot.taken) {
+            } else if latest.for_snapshot.upgrade().is_none_or(|before| before.taken <= snapshot.taken) {
                 *latest = answers.clone();
             }
             false
@@ -67,11 +67,11 @@ mod tests {
     use crate::http::sample;
 
     #[test]
-    fn an_answer_is_rendered_once_a_snapshot() {
-        let rendered = Rendered::new();
+    fn serialises_body_once_per_snapshot() {
+        let rendered = ApiResponseCache::new();
         let [old, new] = [7, 8].map(|index| Arc::new(sample::snapshot(index)));
         let render = |snapshot, text: &'static str| {
-            rendered.of(snapshot).members.get_or_init(|| Bytes::from_static(text.as_bytes())).clone()
+            rendered.entry(snapshot).members.get_or_init(|| Bytes::from_static(text.as_bytes())).clone()
         };
         assert_eq!(render(&old, "old"), "old");
         assert_eq!(render(&old, "again"), "old");

@@ -10,35 +10,35 @@ use prometheus_client::{
 
 /// The latency histogram's bucket bounds, in seconds. A response from memory takes 0.1 ms, and clients give up after a
 /// few seconds.
-const BOUNDS: [f64; 9] = [0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0];
+const LATENCY_BUCKETS: [f64; 9] = [0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0];
 
 /// Response counters, labelled by HTTP status code.
-type ByStatus = Family<[(&'static str, u16); 1], Counter>;
+type StatusCodeCounters = Family<[(&'static str, u16); 1], Counter>;
 
 /// The API's request metrics, shared by all connections.
 #[derive(Debug)]
-pub(super) struct Requests {
-    answers: ByStatus,
-    seconds: Histogram,
+pub(super) struct ApiRequestMetrics {
+    responses: StatusCodeCounters,
+    latency: Histogram,
 }
 
-impl Requests {
+impl ApiRequestMetrics {
     pub(super) fn new() -> Self {
-        Self { answers: Family::default(), seconds: Histogram::new(BOUNDS) }
+        Self { responses: Family::default(), latency: Histogram::new(LATENCY_BUCKETS) }
     }
 
     /// Registers the request metrics. The registry appends a full stop to each help text.
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register("http_requests", "HTTP API responses, by status", self.answers.clone());
+        registry.register("http_requests", "HTTP API responses, by status", self.responses.clone());
         let help = "HTTP API response time, excluding long polls";
-        registry.register("http_request_seconds", help, self.seconds.clone());
+        registry.register("http_request_seconds", help, self.latency.clone());
     }
 
     /// Counts a response and records its latency. `took` is `None` for a long poll.
-    pub(super) fn count(&self, status: StatusCode, took: Option<Duration>) {
-        self.answers.get_or_create(&[("code", status.as_u16())]).inc();
+    pub(super) fn record(&self, status: StatusCode, took: Option<Duration>) {
+        self.responses.get_or_create(&[("code", status.as_u16())]).inc();
         if let Some(took) = took {
-            self.seconds.observe(took.as_secs_f64());
+            self.latency.observe(took.as_secs_f64());
         }
     }
 }

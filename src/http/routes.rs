@@ -17,7 +17,7 @@ use super::{
     about, act, configuration,
     contract::{self, Route},
     discovery, events, founding,
-    json::{done, json},
+    json::{json, ok_response},
     keys, local_server, members, metrics, notices,
     problem::Problem,
     quorum, reachability, rtt,
@@ -44,138 +44,140 @@ fn delete<T: 'static>(path: &'static str, meaning: &'static str, handler: impl H
 }
 
 /// Returns the routes for gossip membership, quorum and bootstrap.
-fn members() -> Vec<Route> {
+fn cluster_routes() -> Vec<Route> {
     vec![
         get("/v1/members", "the members: status, address, role, tags, endpoints, round trip", members::get)
-            .answers::<api::VersionedMembers>()
-            .asks(&["status", "role", "tag"])
-            .polls(),
+            .response_body::<api::VersionedMembers>()
+            .query_params(&["status", "role", "tag"])
+            .long_poll(),
         delete(
             "/v1/members/{id}",
             "forget a failed or left member until it is seen alive again",
             act::forget,
         )
-        .answers::<api::ForgetAnswer>(),
+        .response_body::<api::ForgetResponse>(),
         get("/v1/rtt", "the round-trip time between two members", rtt::get)
-            .answers::<api::rtt::Rtt>()
-            .asks(&["from", "to"]),
+            .response_body::<api::rtt::Rtt>()
+            .query_params(&["from", "to"]),
         get(
             "/v1/reachability",
             "which members can reach each other over UDP or TCP, as reported by each agent",
             reachability::get,
         )
-        .answers::<api::reachability::Reachability>(),
-        get("/v1/self", "this agent: its id, addresses and server", about::myself)
-            .answers::<api::former_id::SelfResponse>()
-            .polls(),
-        get("/v1/quorum", "the quorum as this agent sees it", quorum::get).answers::<api::Quorum>().polls(),
+        .response_body::<api::reachability::Reachability>(),
+        get("/v1/self", "this agent: its id, addresses and server", about::get_self)
+            .response_body::<api::former_id::SelfResponse>()
+            .long_poll(),
+        get("/v1/quorum", "the quorum as this agent sees it", quorum::get)
+            .response_body::<api::Quorum>()
+            .long_poll(),
         get("/v1/bootstrap", "the bootstrap decision: what the local server should do", local_server::get)
-            .answers::<api::founding::Bootstrap>()
-            .asks(&["look", "server_id"])
-            .polls(),
+            .response_body::<api::founding::Bootstrap>()
+            .query_params(&["look", "server_id"])
+            .long_poll(),
         put(
             "/v1/bootstrap/established",
             "the server reports that its cluster exists and lists the voters; the highest index wins",
             founding::established,
         )
-        .takes::<api::founding::EstablishedRequest>()
-        .answers::<api::founding::Bootstrap>(),
+        .request_body::<api::founding::EstablishedRequest>()
+        .response_body::<api::founding::Bootstrap>(),
         delete(
             "/v1/bootstrap/established",
             "the server retracts its report that the cluster exists",
             founding::retract,
         )
-        .answers::<api::founding::Bootstrap>(),
+        .response_body::<api::founding::Bootstrap>(),
         post(
             "/v1/bootstrap/override",
             "force a bootstrap with the given founders, overriding the agent's decision",
             founding::override_founders,
         )
-        .takes::<api::founding::OverrideRequest>()
-        .answers::<api::founding::OverrideAnswer>(),
+        .request_body::<api::founding::OverrideRequest>()
+        .response_body::<api::founding::OverrideResponse>(),
         post(
             "/v1/bootstrap/reset",
             "reset the agent so that it becomes a new node, or retire a cluster",
             founding::reset,
         )
-        .takes::<api::founding::ResetRequest>()
-        .answers::<api::founding::ResetResponse>(),
+        .request_body::<api::founding::ResetRequest>()
+        .response_body::<api::founding::ResetResponse>(),
         post(
             "/v1/bootstrap/resolve",
             "resolve a split brain by choosing which cluster to keep",
             founding::resolve,
         )
-        .takes::<api::founding::ResolveRequest>()
-        .answers::<api::founding::Bootstrap>(),
+        .request_body::<api::founding::ResolveRequest>()
+        .response_body::<api::founding::Bootstrap>(),
         post("/v1/bootstrap/vouch", "declare that an agent is permanently gone", founding::vouch)
-            .takes::<api::founding::VouchRequest>()
-            .answers::<api::founding::Bootstrap>(),
+            .request_body::<api::founding::VouchRequest>()
+            .response_body::<api::founding::Bootstrap>(),
     ]
 }
 
 /// Returns the routes for the server cluster's membership, under `/v1/voters`.
-fn voters() -> Vec<Route> {
+fn voter_routes() -> Vec<Route> {
     vec![
         get(
             "/v1/voters",
             "the members of the server cluster and the servers waiting to join it; requires --server",
             voters::get,
         )
-        .answers::<api::voters::VotersResponse>()
-        .polls(),
+        .response_body::<api::voters::VotersResponse>()
+        .long_poll(),
         post(
             "/v1/voters/add",
             "add a server that has no data; returns a plan first, and each step requires its ticket",
             voters::add,
         )
-        .takes::<api::voters::WishRequest>()
-        .answers::<api::voters::WishAnswer>(),
+        .request_body::<api::voters::VoterChangeRequest>()
+        .response_body::<api::voters::VoterChangeResponse>(),
         post(
             "/v1/voters/remove",
             "remove a member from the server cluster; uses a plan and tickets, like /v1/voters/add",
             voters::remove,
         )
-        .takes::<api::voters::WishRequest>()
-        .answers::<api::voters::WishAnswer>(),
+        .request_body::<api::voters::VoterChangeRequest>()
+        .response_body::<api::voters::VoterChangeResponse>(),
         post(
             "/v1/voters/replace",
             "replace a voter with another server; uses a plan and tickets, like /v1/voters/add",
             voters::replace,
         )
-        .takes::<api::voters::WishRequest>()
-        .answers::<api::voters::WishAnswer>(),
+        .request_body::<api::voters::VoterChangeRequest>()
+        .response_body::<api::voters::VoterChangeResponse>(),
         post(
             "/v1/voters/recover",
             "recover from quorum loss by making the local server the only voter",
             voters::recover,
         )
-        .takes::<api::voters::RecoverRequest>()
-        .answers::<api::voters::VotersResponse>(),
+        .request_body::<api::voters::RecoverRequest>()
+        .response_body::<api::voters::VotersResponse>(),
     ]
 }
 
 /// Returns the routes that list and change the gossip keys.
-fn keyring() -> Vec<Route> {
+fn keyring_routes() -> Vec<Route> {
     vec![
         get("/v1/keys", "the ids of every member's gossip keys", keys::list)
-            .answers::<api::keys::KeysAnswer>(),
+            .response_body::<api::keys::KeysResponse>(),
         post(
             "/v1/keys/install",
             "install a gossip key on every member; it is accepted but not yet used for sending",
             keys::install,
         )
-        .takes::<api::keys::InstallRequest>()
-        .answers::<api::keys::KeysAnswer>(),
+        .request_body::<api::keys::InstallRequest>()
+        .response_body::<api::keys::KeysResponse>(),
         post(
             "/v1/keys/use",
             "make every member send with this gossip key; all members must already have it",
             keys::use_key,
         )
-        .takes::<api::keys::KeyIdRequest>()
-        .answers::<api::keys::KeysAnswer>(),
+        .request_body::<api::keys::KeyIdRequest>()
+        .response_body::<api::keys::KeysResponse>(),
         post("/v1/keys/remove", "remove this gossip key from every member", keys::remove)
-            .takes::<api::keys::KeyIdRequest>()
-            .answers::<api::keys::KeysAnswer>(),
+            .request_body::<api::keys::KeyIdRequest>()
+            .response_body::<api::keys::KeysResponse>(),
     ]
 }
 
@@ -183,56 +185,56 @@ fn keyring() -> Vec<Route> {
 fn routes() -> Vec<Route> {
     let mut routes = vec![
         get("/v1/status", "the cluster's health, its voters, and each problem with its fix", status::get)
-            .answers::<api::status::ClusterStatus>()
-            .polls(),
+            .response_body::<api::status::ClusterStatus>()
+            .long_poll(),
     ];
-    routes.extend(members());
-    routes.extend(voters());
+    routes.extend(cluster_routes());
+    routes.extend(voter_routes());
     routes.extend(vec![
         put(
             "/v1/server",
             "the server reports its id and whether it has data; sent every 10 s as a heartbeat",
             local_server::put,
         )
-        .asks(&["launcher"])
-        .takes::<api::founding::ServerRequest>()
-        .answers::<api::founding::Bootstrap>(),
+        .query_params(&["launcher"])
+        .request_body::<api::founding::ServerRequest>()
+        .response_body::<api::founding::Bootstrap>(),
         get("/v1/discovery", "the latest result from each discovery provider", discovery::get)
-            .answers::<api::Discovery>()
-            .polls(),
+            .response_body::<api::Discovery>()
+            .long_poll(),
         get(
             "/v1/notices",
             "recent events as they are logged and passed to --on hooks, with suggested actions",
             notices::get,
         )
-        .answers::<api::notices::Notices>()
-        .polls(),
-        get("/v1/events", "changes as Server-Sent Events", events::get).writes("text/event-stream"),
+        .response_body::<api::notices::Notices>()
+        .long_poll(),
+        get("/v1/events", "changes as Server-Sent Events", events::get).text_response("text/event-stream"),
         get("/v1/info", "version, configuration, limits, encryption and counters", about::info)
-            .answers::<api::Info>()
-            .polls(),
+            .response_body::<api::Info>()
+            .long_poll(),
         get(
             "/v1/config",
             "each setting with its source, and the changes that require a restart",
             configuration::get,
         )
-        .answers::<api::configuration::Configuration>(),
+        .response_body::<api::configuration::Configuration>(),
         post(
             "/v1/config/reload",
             "reload the --config file, the API token, the gossip keys and provider secrets, as on SIGHUP",
             configuration::reload,
         )
-        .answers::<api::configuration::Changed>(),
+        .response_body::<api::configuration::ConfigChangeResponse>(),
         post("/v1/config/set", "change tags and the log level until the agent restarts", configuration::set)
-            .takes::<api::configuration::SetRequest>()
-            .answers::<api::configuration::Changed>(),
+            .request_body::<api::configuration::SetRequest>()
+            .response_body::<api::configuration::ConfigChangeResponse>(),
         post("/v1/join", "contact these addresses now, and keep them as seeds", act::join)
-            .takes::<api::JoinRequest>()
-            .answers::<api::JoinAnswer>(),
+            .request_body::<api::JoinRequest>()
+            .response_body::<api::JoinResponse>(),
         post("/v1/leave", "leave the gossip cluster gracefully and stop the agent", act::leave)
-            .answers::<api::LeaveAnswer>(),
+            .response_body::<api::LeaveResponse>(),
     ]);
-    routes.extend(keyring());
+    routes.extend(keyring_routes());
     routes.extend(vec![
         get("/livez", "succeeds if the process is running", about::livez),
         get(
@@ -245,8 +247,8 @@ fn routes() -> Vec<Route> {
             "metrics in Prometheus format, or OpenMetrics if the client accepts it",
             metrics::get,
         ),
-        get("/openapi.json", "this API as an OpenAPI document", openapi).answers::<serde_json::Value>(),
-        get("/ui", "a live status page for the browser", ui::get).writes("text/html"),
+        get("/openapi.json", "this API as an OpenAPI document", openapi).response_body::<serde_json::Value>(),
+        get("/ui", "a live status page for the browser", ui::get).text_response("text/html"),
     ]);
     routes
 }
@@ -255,7 +257,7 @@ fn routes() -> Vec<Route> {
 async fn openapi() -> Response {
     // Cache the document: it never changes, and is slower to build than any other response.
     static DOCUMENT: OnceLock<Bytes> = OnceLock::new();
-    done(DOCUMENT.get_or_init(|| json(&contract::document(&routes()))).clone())
+    ok_response(DOCUMENT.get_or_init(|| json(&contract::document(&routes()))).clone())
 }
 
 /// Builds the router. The `front` module runs the access checks before it.
@@ -304,17 +306,17 @@ mod tests {
     }
 
     #[test]
-    fn the_page_lists_every_route() {
+    fn api_reference_lists_every_route() {
         let routes = routes();
         let expected: Vec<_> =
-            routes.iter().map(|route| (format!("{} {}", route.method, route.path), route.meaning)).collect();
+            routes.iter().map(|route| (format!("{} {}", route.method, route.path), route.summary)).collect();
         let found = rows(include_str!("../../docs/reference/api.md"));
         let found: Vec<_> = found.into_iter().map(|(route, meaning)| (route.to_owned(), meaning)).collect();
         assert_eq!(found, expected);
     }
 
     #[test]
-    fn an_unknown_path_is_told_the_nearest_or_all() {
+    fn unknown_path_suggests_nearest_or_lists_all() {
         let paths = ["/v1/keys", "/v1/keys/install"];
         for (path, detail) in [
             ("/v1/keyz", "there is nothing at /v1/keyz: did you mean /v1/keys?"),

@@ -7,7 +7,7 @@ use axum::{
 };
 use chronik_providers::nearest;
 
-use super::{answer::Answer, json::json, problem::Problem, query::Query, state::Api};
+use super::{answer::IndexedResponse, json::json, problem::Problem, query::Query, state::Api};
 use crate::{
     api::{
         self,
@@ -18,12 +18,12 @@ use crate::{
 };
 
 pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    let query = Query::of(&uri, &["from", "to"])?;
+    let query = Query::parse(&uri, &["from", "to"])?;
     let index = |snapshot: &Snapshot| snapshot.membership.index;
     let snapshot = api.snapshot(&query, index).await?;
     let body = json(&rtt(&snapshot, query.one("from")?, query.one("to")?)?);
     // Derive the ETag from the body, because round-trip times change without increasing the index.
-    Ok(Answer::by_content(index(&snapshot), body).to_client(&headers))
+    Ok(IndexedResponse::with_content_etag(index(&snapshot), body).to_response(&headers))
 }
 
 fn rtt(snapshot: &Snapshot, from: Option<&str>, to: Option<&str>) -> Result<Rtt, Problem> {
@@ -98,7 +98,7 @@ mod tests {
     use crate::{http::sample, membership::Coordinate};
 
     #[test]
-    fn what_was_measured_comes_before_what_is_estimated() {
+    fn prefers_measured_rtt_to_estimate() {
         let (mut snapshot, third) = (sample::snapshot(7), sample::id(3).to_string());
         let asked = |snapshot: &Snapshot, from, to| {
             serde_json::to_value(rtt(snapshot, from, Some(to)).unwrap()).unwrap()
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_cannot_be_meant_is_refused() {
+    fn rejects_ambiguous_unknown_identical_or_missing_member() {
         let mut snapshot = sample::snapshot(7);
         let members = &mut Arc::make_mut(&mut snapshot.membership).members;
         members.get_mut(&sample::id(2)).unwrap().status = crate::membership::MemberStatus::Alive;

@@ -10,22 +10,22 @@ use chronik_providers::Instance;
 use tokio::sync::{mpsc, watch};
 
 use super::{
-    bounds::Capacity,
-    state::{Api, Shared},
-    stopping::Stopping,
+    bounds::ApiConcurrencyLimits,
+    state::{Api, SharedApiState},
+    stopping::ApiShutdownSignal,
 };
 use crate::{
     bootstrap::{Decision, Status},
-    budget::Use,
+    budget::QuotaUsage,
     config::{Config, Host, Options},
-    configuration::Configuration,
+    configuration::LiveConfig,
     counters::Counters,
     handle::Handle,
-    membership::{Coordinate, FoundingNews, Member, MemberStatus, Membership, Metadata, Reach},
+    membership::{BootstrapSummary, Coordinate, Member, MemberStatus, Membership, Metadata, Reach},
     node::{Epoch, NodeId, Role},
     quorum::Quorum,
-    snapshot::{About, Clock, Discovery, ProviderReport, Snapshot, Writes},
-    wire::Secrecy,
+    snapshot::{AgentStartupInfo, Clock, Discovery, ProviderReport, Snapshot, StateWriteStats},
+    wire::EncryptionStatus,
 };
 
 /// The sample agent's start time since the Unix epoch: 2026-11-22T18:00:00Z.
@@ -45,10 +45,10 @@ pub(super) fn api() -> (Api, watch::Sender<Arc<Snapshot>>, watch::Sender<bool>) 
     let (snapshots, seen) = watch::channel(Arc::new(snapshot(7)));
     let (commands, _) = mpsc::channel(1);
     let (stop, stopping) = watch::channel(false);
-    let shared = Shared::new(
-        Configuration::fixed(config.into(), None),
-        Capacity::of(u64::MAX),
-        Stopping::new(stopping),
+    let shared = SharedApiState::new(
+        LiveConfig::fixed(config.into(), None),
+        ApiConcurrencyLimits::from_fd_limit(u64::MAX),
+        ApiShutdownSignal::new(stopping),
     );
     (Api { handle: Handle::new(seen, commands).into(), shared: Arc::new(shared) }, snapshots, stop)
 }
@@ -88,14 +88,14 @@ pub(super) fn snapshot(index: u64) -> Snapshot {
         discovery: Arc::new(Discovery { index: 3, providers: vec![provider(now)] }),
         server: None,
         counters: counters(),
-        budgets: vec![Use { name: "streams", used: 3, limit: 256, refused: 1 }],
-        writes: Writes { ended: 4, failed: 1, took: 50 * ms },
+        budgets: vec![QuotaUsage { name: "streams", used: 3, limit: 256, refused: 1 }],
+        writes: StateWriteStats { ended: 4, failed: 1, took: 50 * ms },
         notices: Arc::default(),
-        encryption: Secrecy::default(),
+        encryption: EncryptionStatus::default(),
         joined: true,
         leaving: false,
         taken: now + 2 * second,
-        about: Arc::new(About {
+        about: Arc::new(AgentStartupInfo {
             id: id(1),
             epoch: Epoch(5),
             cluster: "chronik".parse().unwrap(),
@@ -146,7 +146,7 @@ fn member(
         expect: None,
         endpoints: (number == 1).then_some(endpoint).into_iter().collect(),
         tags: zone.map(|zone| ("zone".parse().unwrap(), zone.to_owned())).into_iter().collect(),
-        founding: FoundingNews::default(),
+        founding: BootstrapSummary::default(),
     };
     Member {
         id: id(number),

@@ -21,13 +21,16 @@ use tokio::{
 use tokio_io_timeout::TimeoutStream;
 
 use super::{
-    bounds::{CROWD, DRAIN_MAX, HEAD_MAX, HEAD_WITHIN, HEAD_WITHIN_CROWD, HEADERS_MAX, WRITE_STALL_MAX},
-    front::Front,
-    listener::{Arrival, Listener, Stream},
-    stopping::Stopping,
+    bounds::{
+        DRAIN_TIMEOUT, EVICTION_GRACE, EVICTION_THRESHOLD, HEAD_TIMEOUT, MAX_HEAD_BYTES, MAX_HEADERS,
+        WRITE_TIMEOUT,
+    },
+    front::ApiMiddleware,
+    listener::{AcceptedApiStream, ApiConnectionInfo, Listener},
+    stopping::ApiShutdownSignal,
     undated,
 };
-use crate::accepting::{AcceptFailures, Crowd};
+use crate::accepting::{AcceptFailures, EvictionQueue};
 
 /// Accepts connections until shutdown, then lets in-flight responses finish. Each connection holds one permit from
 /// `places`.
@@ -36,12 +39,12 @@ use crate::accepting::{AcceptFailures, Crowd};
 /// idle, and otherwise after its current response.
 pub(super) async fn accept(
     listener: Listener,
-    front: Arc<Front>,
+    front: Arc<ApiMiddleware>,
     places: Arc<Semaphore>,
-    stopping: Stopping,
+    stopping: ApiShutdownSignal,
 ) {
     let mut connections = JoinSet::new();
-    let mut clients = Crowd::default();
+    let mut clients = EvictionQueue::default();
     let mut failures = AcceptFailures::default();
     loop {
         let next = async {
@@ -67,47 +70,51 @@ pub(super) async fn accept(
                 continue;
             }
         };
-        if clients.count() >= CROWD {
-            clients.send_eldest_away();
+        if clients.count() >= EVICTION_THRESHOLD {
+            clients.evict_oldest();
             tokio::task::yield_now().await;
         }
-        let sent_away = clients.admit();
+        let sent_away = clients.register();
         let (front, stopping) = (front.clone(), stopping.clone());
         connections.spawn(async move {
             let _place = place;
             match stream {
-                Stream::Tcp(stream) => converse(stream, arrival, front, stopping, sent_away).await,
-                Stream::Unix(stream) => converse(stream, arrival, front, stopping, sent_away).await,
+                AcceptedApiStream::Tcp(stream) => {
+                    serve_client(stream, arrival, front, stopping, sent_away).await
+                }
+                AcceptedApiStream::Unix(stream) => {
+                    serve_client(stream, arrival, front, stopping, sent_away).await
+                }
             }
         });
     }
     drop(listener);
     let drained = async { while connections.join_next().await.is_some() {} };
-    if timeout(DRAIN_MAX, drained).await.is_err() {
+    if timeout(DRAIN_TIMEOUT, drained).await.is_err() {
         tracing::debug!("closed API connections that were still open at shutdown");
     }
 }
 
 /// Serves one connection until it closes, it is evicted or the HTTP server shuts down.
-async fn converse(
+async fn serve_client(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    arrival: Arrival,
-    front: Arc<Front>,
-    stopping: Stopping,
+    arrival: ApiConnectionInfo,
+    front: Arc<ApiMiddleware>,
+    stopping: ApiShutdownSignal,
     sent_away: oneshot::Receiver<()>,
 ) {
     let front = &*front;
     let has_asked = &AtomicBool::new(false);
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
         has_asked.store(true, Ordering::Relaxed);
-        front.answer(request.map(Body::new), arrival).never_error()
+        front.handle_request(request.map(Body::new), arrival).never_error()
     });
     let mut stream = Box::pin(TimeoutStream::new(stream));
-    stream.as_mut().set_write_timeout_pinned(Some(WRITE_STALL_MAX));
+    stream.as_mut().set_write_timeout_pinned(Some(WRITE_TIMEOUT));
     if undated::is_needed() {
         let evicted = async {
             sent_away.await.ok();
-            tokio::time::sleep(HEAD_WITHIN_CROWD).await;
+            tokio::time::sleep(EVICTION_GRACE).await;
         };
         // Boxed, so that ordinary connections do not pay for its memory.
         Box::pin(async {
@@ -122,10 +129,10 @@ async fn converse(
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_WITHIN)
-        .max_headers(HEADERS_MAX)
-        .max_header_size(HEAD_MAX)
-        .max_buf_size(HEAD_MAX);
+        .header_read_timeout(HEAD_TIMEOUT)
+        .max_headers(MAX_HEADERS)
+        .max_header_size(MAX_HEAD_BYTES)
+        .max_buf_size(MAX_HEAD_BYTES);
     // Pin the future where it is created: moving it would double the memory used per connection.
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     let ended = tokio::select! {
@@ -137,7 +144,7 @@ async fn converse(
         Ok(()) = sent_away => {
             // The client may have only just connected, so give its first request time to arrive.
             let is_new = !has_asked.load(Ordering::Relaxed);
-            let has_ended = is_new && timeout(HEAD_WITHIN_CROWD, connection.as_mut()).await.is_ok();
+            let has_ended = is_new && timeout(EVICTION_GRACE, connection.as_mut()).await.is_ok();
             if has_ended || !has_asked.load(Ordering::Relaxed) {
                 return;
             }

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use crate::{
     api::Settings,
-    bootstrap::{Admission, SeedGate},
-    choice::Choice as _,
+    bootstrap::{BootstrapPolicy, SeedGate},
+    choice::StringEnum as _,
     config::Config,
 };
 
@@ -16,8 +16,8 @@ pub(super) fn settings(config: &Config) -> Settings {
         bootstrap_expect: config.bootstrap_expect.map(Into::into),
         founders: config.founders.as_ref().map(|founders| founders.ids().iter().copied().collect()),
         cluster_id: match config.admission {
-            Admission::Only(id) => Some(id),
-            Admission::Found | Admission::JoinOnly => None,
+            BootstrapPolicy::Only(id) => Some(id),
+            BootstrapPolicy::Found | BootstrapPolicy::JoinOnly => None,
         },
         join_only: config.join_only,
         seed_gate: match config.seed_gate {
@@ -29,20 +29,20 @@ pub(super) fn settings(config: &Config) -> Settings {
         node_name: config.node_name.clone(),
         endpoint: config.endpoints.iter().map(ToString::to_string).collect(),
         server: config.server.as_ref().map(ToString::to_string),
-        server_ca_file: shown(config.server_tls.ca.as_ref()),
-        server_cert_file: shown(config.server_tls.cert.as_ref()),
-        server_key_file: shown(config.server_tls.key.as_ref()),
-        server_secret_file: shown(config.server_tls.secret.as_ref()),
+        server_ca_file: display_path(config.server_tls.ca.as_ref()),
+        server_cert_file: display_path(config.server_tls.cert.as_ref()),
+        server_key_file: display_path(config.server_tls.key.as_ref()),
+        server_secret_file: display_path(config.server_tls.secret.as_ref()),
         voters: config.voters.map(|voters| u16::try_from(voters.get()).unwrap_or(u16::MAX)),
         replace_failed: config.replace_failed.to_string(),
         tag: config.tags.clone(),
         bind: config.bind,
         advertise: config.advertise.as_ref().map(ToString::to_string),
         http: config.http.iter().map(ToString::to_string).collect(),
-        encrypt_key_file: shown(config.encrypt_key_file.as_ref()),
+        encrypt_key_file: display_path(config.encrypt_key_file.as_ref()),
         require_encryption: config.require_encryption,
         http_allow_host: config.http_allow_hosts.clone(),
-        http_token_file: shown(config.http_token_file.as_ref()),
+        http_token_file: display_path(config.http_token_file.as_ref()),
         state_dir: config.state_dir.display().to_string(),
         profile: config.profile.word().to_owned(),
         reap_failed: config.reap_failed.to_string(),
@@ -53,7 +53,7 @@ pub(super) fn settings(config: &Config) -> Settings {
     }
 }
 
-fn shown(path: Option<&PathBuf>) -> Option<String> {
+fn display_path(path: Option<&PathBuf>) -> Option<String> {
     path.map(|path| path.display().to_string())
 }
 
@@ -63,7 +63,7 @@ mod tests {
     use crate::config::{Host, Options};
 
     #[test]
-    fn each_setting_is_the_flag_of_its_name() {
+    fn cluster_id_and_join_only_mirror_their_flags() {
         let id = "62561a31-11e1-d629-f1b5-a5b7a7bc0a3b";
         for (flags, cluster_id, join_only) in [
             (vec![], None, false),

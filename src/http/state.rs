@@ -6,17 +6,17 @@ use axum::http::StatusCode;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{
-    bounds::{Capacity, UNTAKEN_MAX},
+    bounds::{ApiConcurrencyLimits, MAX_UNREAD_BYTES},
     last_report::LastReport,
     problem::Problem,
-    query::{Poll, Query},
-    rendered::Rendered,
-    requests::Requests,
-    stopping::Stopping,
+    query::{LongPollParams, Query},
+    rendered::ApiResponseCache,
+    requests::ApiRequestMetrics,
+    stopping::ApiShutdownSignal,
 };
 use crate::{
-    budget::Budget,
-    configuration::Configuration,
+    budget::Quota,
+    configuration::LiveConfig,
     handle::Handle,
     node::Endpoints,
     servers::{Driver, TlsFiles},
@@ -28,40 +28,44 @@ use crate::{
 pub(super) struct Api {
     /// The handle to the agent. It is in an `Arc` because the router clones this state several times per request.
     pub(super) handle: Arc<Handle>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedApiState>,
 }
 
 /// The HTTP server's state, shared by all requests.
 #[derive(Debug)]
-pub(super) struct Shared {
-    pub(super) configuration: Configuration,
+pub(super) struct SharedApiState {
+    pub(super) configuration: LiveConfig,
     /// The driver for the local server, if `--server` is set.
     pub(super) driver: Option<Box<dyn Driver>>,
-    pub(super) capacity: Capacity,
+    pub(super) limits: ApiConcurrencyLimits,
     /// The semaphore that limits concurrent long polls and event streams.
-    pub(super) polls: Arc<Semaphore>,
+    pub(super) long_poll_permits: Arc<Semaphore>,
     pub(super) last_report: LastReport,
-    pub(super) rendered: Rendered,
-    pub(super) requests: Requests,
+    pub(super) response_cache: ApiResponseCache,
+    pub(super) requests: ApiRequestMetrics,
     /// The memory quota for large responses that clients have not read yet.
-    pub(super) untaken: Arc<Budget>,
-    pub(super) stopping: Stopping,
+    pub(super) unread_quota: Arc<Quota>,
+    pub(super) shutdown: ApiShutdownSignal,
 }
 
-impl Shared {
-    pub(super) fn new(configuration: Configuration, capacity: Capacity, stopping: Stopping) -> Self {
+impl SharedApiState {
+    pub(super) fn new(
+        configuration: LiveConfig,
+        capacity: ApiConcurrencyLimits,
+        stopping: ApiShutdownSignal,
+    ) -> Self {
         let config = configuration.now().config.clone();
         let server = config.server.as_ref();
         Self {
             configuration,
             driver: server.map(|server| server.driver(&Endpoints::new(), &TlsFiles::default(), None)),
-            capacity,
-            polls: Arc::new(Semaphore::new(capacity.long_polls)),
+            limits: capacity,
+            long_poll_permits: Arc::new(Semaphore::new(capacity.long_polls)),
             last_report: LastReport::default(),
-            rendered: Rendered::new(),
-            requests: Requests::new(),
-            untaken: Budget::new("api_bytes", UNTAKEN_MAX, UNTAKEN_MAX),
-            stopping,
+            response_cache: ApiResponseCache::new(),
+            requests: ApiRequestMetrics::new(),
+            unread_quota: Quota::new("api_bytes", MAX_UNREAD_BYTES, MAX_UNREAD_BYTES),
+            shutdown: stopping,
         }
     }
 }
@@ -76,38 +80,38 @@ impl Api {
     ) -> Result<Arc<Snapshot>, Problem> {
         let now = self.handle.snapshot();
         match query.poll()? {
-            Some(poll) if index(&now) == poll.index => self.changed(&now, poll, index).await,
+            Some(poll) if index(&now) == poll.index => self.wait_for_change(&now, poll, index).await,
             Some(_) | None => Ok(now),
         }
     }
 
     /// Acquires a permit for a long poll or event stream. Fails with 503 if the limit is reached.
-    pub(super) fn place_to_wait(&self) -> Result<OwnedSemaphorePermit, Problem> {
-        self.shared.polls.clone().try_acquire_owned().map_err(|_| {
+    pub(super) fn acquire_long_poll_permit(&self) -> Result<OwnedSemaphorePermit, Problem> {
+        self.shared.long_poll_permits.clone().try_acquire_owned().map_err(|_| {
             Problem::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!(
                     "{} requests are already waiting for a change: retry later, or omit `index`",
-                    self.shared.capacity.long_polls
+                    self.shared.limits.long_polls
                 ),
             )
         })
     }
 
-    async fn changed(
+    async fn wait_for_change(
         &self,
         now: &Snapshot,
-        poll: Poll,
+        poll: LongPollParams,
         index: impl Fn(&Snapshot) -> u64,
     ) -> Result<Arc<Snapshot>, Problem> {
-        let _place = self.place_to_wait()?;
+        let _place = self.acquire_long_poll_permit()?;
         let another = |next: &Snapshot| {
             index(next) != poll.index || next.joined != now.joined || next.leaving != now.leaving
         };
         tokio::select! {
             changed = self.handle.wait_for(another) => Ok(changed?),
             () = tokio::time::sleep(poll.wait) => Ok(self.handle.snapshot()),
-            () = self.shared.stopping.wait() => Ok(self.handle.snapshot()),
+            () = self.shared.shutdown.wait() => Ok(self.handle.snapshot()),
         }
     }
 }
@@ -122,17 +126,17 @@ mod tests {
     }
 
     fn query(text: &str) -> Query {
-        Query::of(&format!("/?{text}").parse().unwrap(), &[]).unwrap()
+        Query::parse(&format!("/?{text}").parse().unwrap(), &[]).unwrap()
     }
 
     #[tokio::test]
-    async fn a_long_poll_wakes_at_the_change() {
+    async fn long_poll_returns_when_index_changes() {
         let (api, snapshots, _stop) = sample::api();
-        let places = api.shared.capacity.long_polls;
+        let places = api.shared.limits.long_polls;
         let query = query("index=7&wait=10m");
         let polled = api.snapshot(&query, index);
         let changed = async {
-            while api.shared.polls.available_permits() == places {
+            while api.shared.long_poll_permits.available_permits() == places {
                 tokio::task::yield_now().await;
             }
             snapshots.send_replace(Arc::new(sample::snapshot(7)));
@@ -140,11 +144,11 @@ mod tests {
         };
         let (polled, ()) = tokio::join!(polled, changed);
         assert_eq!(polled.unwrap().membership.index, 8);
-        assert_eq!(api.shared.polls.available_permits(), places);
+        assert_eq!(api.shared.long_poll_permits.available_permits(), places);
     }
 
     #[tokio::test]
-    async fn an_index_that_is_not_the_present_one_is_answered_at_once() {
+    async fn non_current_index_returns_immediately() {
         let (api, _snapshots, _stop) = sample::api();
         for text in ["index=6&wait=10m", "index=900&wait=10m", ""] {
             assert_eq!(api.snapshot(&query(text), index).await.unwrap().membership.index, 7, "{text}");
@@ -152,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_long_poll_ends_with_its_time_and_with_the_server() {
+    async fn long_poll_ends_on_timeout_and_on_shutdown() {
         let (api, _snapshots, stop) = sample::api();
         let waited = api.snapshot(&query("index=7&wait=1ms"), index).await;
         assert_eq!(waited.unwrap().membership.index, 7);
@@ -162,10 +166,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_number_of_long_polls_is_bounded() {
+    async fn rejects_long_polls_above_limit() {
         let (api, _snapshots, _stop) = sample::api();
-        let places = api.shared.capacity.long_polls;
-        let taken = api.shared.polls.try_acquire_many(u32::try_from(places).unwrap());
+        let places = api.shared.limits.long_polls;
+        let taken = api.shared.long_poll_permits.try_acquire_many(u32::try_from(places).unwrap());
         let refused = api.snapshot(&query("index=7&wait=10m"), index).await.unwrap_err();
         let detail = "512 requests are already waiting for a change: retry later, or omit `index`";
         assert_eq!(refused, Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail));

@@ -6,7 +6,7 @@ use axum::{
     response::Response,
 };
 
-use super::{answer::Answer, json::json, problem::Problem, query::Query, state::Api};
+use super::{answer::IndexedResponse, json::json, problem::Problem, query::Query, state::Api};
 use crate::{
     api::{
         diagnosis::{observations::Observations, summarize},
@@ -16,10 +16,10 @@ use crate::{
 };
 
 pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    let query = Query::of(&uri, &[])?;
+    let query = Query::parse(&uri, &[])?;
     let snapshot = api.snapshot(&query, index).await?;
     let status = status(&api, &snapshot);
-    Ok(Answer::by_content(status.index, json(&status)).to_client(&headers))
+    Ok(IndexedResponse::with_content_etag(status.index, json(&status)).to_response(&headers))
 }
 
 pub(super) fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
@@ -30,7 +30,7 @@ pub(super) fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
 
 /// Returns the sum of the indexes of all inputs. Newly confirmed data loss counts through its notice.
 fn index(snapshot: &Snapshot) -> u64 {
-    let Snapshot { membership, quorum, founding, discovery, server, notices, .. } = snapshot;
+    let Snapshot { membership, quorum, founding: bootstrap, discovery, server, notices, .. } = snapshot;
     let server = server.as_ref().map_or(0, |server| server.index);
-    membership.index + quorum.index + founding.index + discovery.index + server + notices.last()
+    membership.index + quorum.index + bootstrap.index + discovery.index + server + notices.last()
 }

@@ -4,9 +4,9 @@ use tokio::sync::watch;
 
 /// A shutdown signal for the HTTP server. The watched value becomes true when shutdown begins.
 #[derive(Debug, Clone)]
-pub(super) struct Stopping(watch::Receiver<bool>);
+pub(super) struct ApiShutdownSignal(watch::Receiver<bool>);
 
-impl Stopping {
+impl ApiShutdownSignal {
     pub(super) fn new(stopping: watch::Receiver<bool>) -> Self {
         Self(stopping)
     }

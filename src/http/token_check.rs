@@ -10,14 +10,18 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-use super::{listener::Reach, problem::Problem};
+use super::{listener::ListenerExposure, problem::Problem};
 use crate::token::Token;
 
 /// The health probe paths, which an orchestrator calls without a token.
-pub(super) const PROBES: [&str; 2] = ["/livez", "/readyz"];
+pub(super) const PROBE_PATHS: [&str; 2] = ["/livez", "/readyz"];
 
 /// Returns a 401 response if the request requires the token and lacks it, and `None` otherwise.
-pub(super) fn refusal(request: &Request, reach: Reach, token: Option<&Token>) -> Option<Response> {
+pub(super) fn reject_if_unauthorized(
+    request: &Request,
+    reach: ListenerExposure,
+    token: Option<&Token>,
+) -> Option<Response> {
     if !needs_token(request, reach) || has_token(request, token, reach) {
         return None;
     }
@@ -29,15 +33,15 @@ pub(super) fn refusal(request: &Request, reach: Reach, token: Option<&Token>) ->
     Some(refused)
 }
 
-fn needs_token(request: &Request, reach: Reach) -> bool {
+fn needs_token(request: &Request, reach: ListenerExposure) -> bool {
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
-    !reads || (reach == Reach::Exposed && !PROBES.contains(&request.uri().path()))
+    !reads || (reach == ListenerExposure::Exposed && !PROBE_PATHS.contains(&request.uri().path()))
 }
 
 /// Returns true if the request carries the token. If no token is configured, all local clients are authorised;
 /// configuration validation rejects an exposed address without a token.
-fn has_token(request: &Request, token: Option<&Token>, reach: Reach) -> bool {
-    let Some(token) = token else { return reach == Reach::Local };
+fn has_token(request: &Request, token: Option<&Token>, reach: ListenerExposure) -> bool {
+    let Some(token) = token else { return reach == ListenerExposure::Local };
     let mut given = request.headers().get_all(AUTHORIZATION).iter();
-    given.any(|given| token.is_in(given.as_bytes()))
+    given.any(|given| token.matches_header(given.as_bytes()))
 }

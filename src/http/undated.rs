@@ -17,9 +17,9 @@ use tokio::{
 };
 
 use super::{
-    bounds::{BODY_MAX, HEAD_MAX, HEAD_WITHIN, HEADERS_MAX},
-    front::Front,
-    listener::Arrival,
+    bounds::{HEAD_TIMEOUT, MAX_BODY_BYTES, MAX_HEAD_BYTES, MAX_HEADERS},
+    front::ApiMiddleware,
+    listener::ApiConnectionInfo,
 };
 use crate::snapshot::printable_time;
 
@@ -33,11 +33,11 @@ pub(super) fn is_needed() -> bool {
 /// Responds to one request. Closing the connection marks the end of the body.
 pub(super) async fn serve(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    arrival: Arrival,
-    front: &Front,
+    arrival: ApiConnectionInfo,
+    front: &ApiMiddleware,
 ) -> io::Result<()> {
-    let response = match timeout(HEAD_WITHIN, read_request(&mut stream)).await? {
-        Ok(request) => front.answer(request, arrival).await,
+    let response = match timeout(HEAD_TIMEOUT, read_request(&mut stream)).await? {
+        Ok(request) => front.handle_request(request, arrival).await,
         Err(status) => status.into_response(),
     };
     let mut head = format!("HTTP/1.1 {}\r\n", response.status()).into_bytes();
@@ -55,7 +55,7 @@ pub(super) async fn serve(
 
 async fn read_request(stream: impl AsyncRead + Unpin) -> Result<Request<Body>, StatusCode> {
     const INVALID: StatusCode = StatusCode::BAD_REQUEST;
-    let mut stream = BufReader::new(stream).take(HEAD_MAX as u64);
+    let mut stream = BufReader::new(stream).take(MAX_HEAD_BYTES as u64);
     let mut head = Vec::new();
     while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") {
         if stream.read_until(b'\n', &mut head).await.map_err(|_| INVALID)? == 0 {
@@ -71,7 +71,7 @@ async fn read_request(stream: impl AsyncRead + Unpin) -> Result<Request<Body>, S
         [length] => length.to_str().ok().and_then(|length| length.parse().ok()).ok_or(INVALID)?,
         _ => return Err(INVALID),
     };
-    if length > BODY_MAX {
+    if length > MAX_BODY_BYTES {
         return Err(StatusCode::PAYLOAD_TOO_LARGE);
     }
     let mut body = vec![0; length];
@@ -80,7 +80,7 @@ async fn read_request(stream: impl AsyncRead + Unpin) -> Result<Request<Body>, S
 }
 
 fn parse_head(head: &[u8]) -> Option<Request<()>> {
-    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut parsed = httparse::Request::new(&mut headers);
     parsed.parse(head).ok().filter(httparse::Status::is_complete)?;
     let version = if parsed.version? == 0 { Version::HTTP_10 } else { Version::HTTP_11 };
@@ -99,7 +99,7 @@ mod tests {
         };
         let request = read("Content-Length: 2").await.unwrap();
         assert_eq!(format!("{} {}", request.method(), request.uri()), "PUT /a?b");
-        assert_eq!(axum::body::to_bytes(request.into_body(), BODY_MAX).await.unwrap(), "{}");
+        assert_eq!(axum::body::to_bytes(request.into_body(), MAX_BODY_BYTES).await.unwrap(), "{}");
         for (headers, status) in [
             ("Content-Length: 4", 400),
             ("Content-Length: -1", 400),
@@ -107,7 +107,7 @@ mod tests {
             ("Content-Length: 65537", 413),
             ("Transfer-Encoding: chunked", 411),
             ("no colon", 400),
-            (&format!("Cookie: {}", "x".repeat(HEAD_MAX)), 400),
+            (&format!("Cookie: {}", "x".repeat(MAX_HEAD_BYTES)), 400),
         ] {
             assert_eq!(read(headers).await.unwrap_err(), status, "{headers}");
         }

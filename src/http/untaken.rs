@@ -12,17 +12,18 @@ use axum::{
 };
 use http_body_util::BodyExt as _;
 
-use super::{bounds::UNCOUNTED_MAX, problem::Problem};
-use crate::budget::Budget;
+use super::{bounds::MAX_QUOTA_EXEMPT_BYTES, problem::Problem};
+use crate::budget::Quota;
 
 /// Charges a large response to the quota until its body is dropped, or replaces it with a 503 if the quota is
 /// exhausted. All clients share one quota.
-pub(super) fn count(response: Response, untaken: &Arc<Budget>) -> Response {
-    let Some(length) = response.body().size_hint().exact().filter(|length| *length > UNCOUNTED_MAX) else {
+pub(super) fn charge_quota(response: Response, untaken: &Arc<Quota>) -> Response {
+    let Some(length) = response.body().size_hint().exact().filter(|length| *length > MAX_QUOTA_EXEMPT_BYTES)
+    else {
         return response;
     };
     let amount = usize::try_from(length).unwrap_or(usize::MAX);
-    let Ok(held) = untaken.take(IpAddr::V4(Ipv4Addr::LOCALHOST), amount) else {
+    let Ok(held) = untaken.reserve(IpAddr::V4(Ipv4Addr::LOCALHOST), amount) else {
         let detail = "too many large responses are waiting to be read by clients; retry, or request fewer members \
                  with `?status=` or `?tag=`";
         return Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail).into_response();

@@ -12,10 +12,10 @@ use axum::{
 use tokio::time::timeout;
 
 use super::{
-    answer::Answer,
-    body::read,
+    answer::IndexedResponse,
+    body::read_json,
     founding,
-    json::{done, json},
+    json::{json, ok_response},
     problem::Problem,
     query::Query,
     state::Api,
@@ -23,36 +23,39 @@ use super::{
 };
 use crate::{
     api::voters::{
-        Member, RecoverRequest, VerdictName, Voters, VotersResponse, Wait, WishAnswer, WishRequest,
+        Member, RecoverRequest, VoterChangeRequest, VoterChangeResponse, VoterChangeStatus, Voters,
+        VotersResponse, WaitingServerEntry,
     },
     bootstrap::{Cluster, ClusterId, Voter},
-    council::{Outcome, Verb, Verdict},
+    council::{ChangeOperation, ChangeResponse, ChangeResultKind},
     membership::former_id,
     node::{NodeId, NodeName},
-    servers::{LocalServerState, Seen, ServerHealth},
+    servers::{LocalServerState, PolledServerStatus, ServerHealth},
     snapshot::Snapshot,
 };
 
-const RECOVER_SHAPE: &str = r#"send {"keep":"…","i_will_lose_data":true} to the agent of the server to keep"#;
-const SHAPE: &str = r#"send {"node":"…"} with an agent's or a member's id or name"#;
+const RECOVER_BODY_HINT: &str =
+    r#"send {"keep":"…","i_will_lose_data":true} to the agent of the server to keep"#;
+const CHANGE_BODY_HINT: &str = r#"send {"node":"…"} with an agent's or a member's id or name"#;
 /// The timeout for a response from the leader's agent. It covers 4 s to poll its server, 3 s to check the members and 5
 /// s to apply a change.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(13);
+const LEADER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(13);
 
 fn index(snapshot: &Snapshot) -> u64 {
     snapshot.server.as_ref().map_or(0, |server| server.index)
 }
 
 pub(super) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    let query = Query::of(&uri, &[])?;
+    let query = Query::parse(&uri, &[])?;
     let snapshot = api.snapshot(&query, index).await?;
-    let voters = voters(&api, &snapshot)?;
-    let answer = Answer::new(&snapshot, index(&snapshot), json(&voters));
-    Ok(answer.tagged(&voters.data_lost.len().to_string()).to_client(&headers))
+    let voters = build_voters_response(&api, &snapshot)?;
+    let response = IndexedResponse::new(&snapshot, index(&snapshot), json(&voters));
+    Ok(response.with_etag_suffix(&voters.data_lost.len().to_string()).to_response(&headers))
 }
 
 pub(super) async fn add(State(api): State<Api>, headers: HeaderMap, body: Body) -> Result<Response, Problem> {
-    wish(&api, Verb::Add, read(&headers, body, SHAPE).await?).await
+    forward_change_request(&api, ChangeOperation::Add, read_json(&headers, body, CHANGE_BODY_HINT).await?)
+        .await
 }
 
 pub(super) async fn remove(
@@ -60,7 +63,8 @@ pub(super) async fn remove(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    wish(&api, Verb::Remove, read(&headers, body, SHAPE).await?).await
+    forward_change_request(&api, ChangeOperation::Remove, read_json(&headers, body, CHANGE_BODY_HINT).await?)
+        .await
 }
 
 pub(super) async fn replace(
@@ -68,7 +72,8 @@ pub(super) async fn replace(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    wish(&api, Verb::Replace, read(&headers, body, SHAPE).await?).await
+    forward_change_request(&api, ChangeOperation::Replace, read_json(&headers, body, CHANGE_BODY_HINT).await?)
+        .await
 }
 
 /// Starts recovery from quorum loss, which makes the local server the cluster's only voter.
@@ -77,20 +82,20 @@ pub(super) async fn recover(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let request: RecoverRequest = read(&headers, body, RECOVER_SHAPE).await?;
+    let request: RecoverRequest = read_json(&headers, body, RECOVER_BODY_HINT).await?;
     let snapshot = api.handle.snapshot();
-    let cluster_id = recoverable(&api, &snapshot, &request).map_err(|why| Problem::conflict(&why))?;
+    let cluster_id = check_recoverable(&api, &snapshot, &request).map_err(|why| Problem::conflict(&why))?;
     api.handle.recover(cluster_id).await?;
-    get_now(&api)
+    current_voters_response(&api)
 }
 
-fn get_now(api: &Api) -> Result<Response, Problem> {
-    Ok(done(json(&voters(api, &api.handle.snapshot())?)))
+fn current_voters_response(api: &Api) -> Result<Response, Problem> {
+    Ok(ok_response(json(&build_voters_response(api, &api.handle.snapshot())?)))
 }
 
 /// Checks the preconditions for quorum recovery and returns the cluster id. Quorum must be lost in this agent's view,
 /// the local server must be the one to keep, and the request must accept data loss.
-fn recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -> Result<ClusterId, String> {
+fn check_recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -> Result<ClusterId, String> {
     let can_recover =
         api.shared.driver.as_deref().is_some_and(|driver| driver.kind().facts().recovery.is_some());
     let seen = snapshot.server.as_deref().filter(|_| can_recover).ok_or_else(|| {
@@ -107,7 +112,7 @@ fn recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -> Resu
     }
     let cluster = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.established);
     let cluster = cluster.ok_or("no cluster is established here: see `chronik-agent bootstrap`")?;
-    if let Some(problem) = unknown_state(api, seen) {
+    if let Some(problem) = describe_unknown_state(api, seen) {
         return Err(format!("cannot tell whether the quorum is lost: {problem}"));
     }
     if let Some(leader) = &seen.leader {
@@ -139,7 +144,7 @@ fn recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -> Resu
 }
 
 /// Describes why the local server's state is unknown, if it is.
-fn unknown_state(api: &Api, seen: &Seen) -> Option<String> {
+fn describe_unknown_state(api: &Api, seen: &PolledServerStatus) -> Option<String> {
     let is_unknown = api.handle.server_health.borrow().state == LocalServerState::Unknown;
     is_unknown.then(|| {
         seen.troubles.first().map_or("the server has not been polled yet; retry", String::as_str).to_owned()
@@ -147,30 +152,34 @@ fn unknown_state(api: &Api, seen: &Seen) -> Option<String> {
 }
 
 /// Forwards a membership change request to the leader's agent and returns its response.
-async fn wish(api: &Api, verb: Verb, request: WishRequest) -> Result<Response, Problem> {
-    let (leader, name) = leader(api, &api.handle.snapshot())?;
+async fn forward_change_request(
+    api: &Api,
+    operation: ChangeOperation,
+    request: VoterChangeRequest,
+) -> Result<Response, Problem> {
+    let (leader, name) = find_leader_agent(api, &api.handle.snapshot())?;
     let node = former_id::resolve_text(&api.handle.snapshot().membership, &request.node);
-    let asked = api.handle.wish(leader, (verb, node), request.ticket);
+    let asked = api.handle.wish(leader, (operation, node), request.ticket);
     let silent = |_| {
         let detail = format!(
             "the leader's agent, {name}, did not respond within {} s: retry",
-            ANSWERED_WITHIN.as_secs()
+            LEADER_RESPONSE_TIMEOUT.as_secs()
         );
         Problem::new(StatusCode::GATEWAY_TIMEOUT, detail)
     };
-    let Outcome { verdict, text, ticket, newcomer, .. } =
-        timeout(ANSWERED_WITHIN, asked).await.map_err(silent)??;
+    let ChangeResponse { verdict, text, ticket, newcomer: joiner, .. } =
+        timeout(LEADER_RESPONSE_TIMEOUT, asked).await.map_err(silent)??;
     let verdict = match verdict {
-        Verdict::Done => VerdictName::Done,
-        Verdict::Plan => VerdictName::Plan,
-        Verdict::Made => VerdictName::Made,
-        Verdict::Waits => VerdictName::Waits,
-        Verdict::Refused => return Err(Problem::conflict(&text)),
+        ChangeResultKind::Done => VoterChangeStatus::Done,
+        ChangeResultKind::Plan => VoterChangeStatus::Plan,
+        ChangeResultKind::Made => VoterChangeStatus::Made,
+        ChangeResultKind::Waits => VoterChangeStatus::Waits,
+        ChangeResultKind::Refused => return Err(Problem::conflict(&text)),
     };
-    Ok(done(json(&WishAnswer { verdict, text, ticket, newcomer })))
+    Ok(ok_response(json(&VoterChangeResponse { verdict, text, ticket, newcomer: joiner })))
 }
 
-fn seen(snapshot: &Snapshot) -> Result<&Seen, Problem> {
+fn require_server_status(snapshot: &Snapshot) -> Result<&PolledServerStatus, Problem> {
     snapshot.server.as_deref().ok_or_else(|| {
         Problem::conflict(
             &"this agent has no server driver: start it with --server, or use an agent that has one",
@@ -180,8 +189,8 @@ fn seen(snapshot: &Snapshot) -> Result<&Seen, Problem> {
 
 /// Returns the id and name of the leader's agent. Uses the leader reported by the local server, or else the agent that
 /// recently sent an admission status for that server. Fails if no leader is known, such as during an election.
-fn leader(api: &Api, snapshot: &Snapshot) -> Result<(NodeId, String), Problem> {
-    let seen = seen(snapshot)?;
+fn find_leader_agent(api: &Api, snapshot: &Snapshot) -> Result<(NodeId, String), Problem> {
+    let seen = require_server_status(snapshot)?;
     let by_server = seen.leader.as_ref().and_then(|leader| leader.id);
     let leader = by_server.or(snapshot.founding.admits).map(|id| {
         let member = snapshot.membership.members.get(&id);
@@ -189,15 +198,15 @@ fn leader(api: &Api, snapshot: &Snapshot) -> Result<(NodeId, String), Problem> {
     });
     leader.ok_or_else(|| {
         let server = &seen.server;
-        let detail = unknown_state(api, seen).unwrap_or_else(|| format!(
+        let detail = describe_unknown_state(api, seen).unwrap_or_else(|| format!(
             "{server} reports no leader that has an agent: start a majority of the voters, each with its agent"
         ));
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
     })
 }
 
-fn voters(api: &Api, snapshot: &Snapshot) -> Result<VotersResponse, Problem> {
-    let seen = seen(snapshot)?;
+fn build_voters_response(api: &Api, snapshot: &Snapshot) -> Result<VotersResponse, Problem> {
+    let seen = require_server_status(snapshot)?;
     // Other agents may have reported a newer voter list than the local server has applied. If so, count its voters too.
     let is_newer = |cluster: &&Cluster| seen.applied.is_some_and(|applied| cluster.config_index > applied);
     let newer = snapshot.founding.cluster.as_ref().filter(is_newer);
@@ -210,7 +219,7 @@ fn voters(api: &Api, snapshot: &Snapshot) -> Result<VotersResponse, Problem> {
         votes: member.votes || member.id.is_some_and(has_vote),
         up: member.up,
     });
-    let waits = seen.waits.iter().map(|wait| Wait {
+    let waits = seen.waits.iter().map(|wait| WaitingServerEntry {
         id: wait.id,
         name: wait.name.clone(),
         code: wait.code.to_owned(),
@@ -220,7 +229,7 @@ fn voters(api: &Api, snapshot: &Snapshot) -> Result<VotersResponse, Problem> {
         index: seen.index,
         server: seen.server.clone(),
         answers: seen.answers,
-        leader: founding::driver(seen).leader,
+        leader: founding::to_api_driver(seen).leader,
         members: members.collect(),
         waits: waits.collect(),
     };

@@ -3,13 +3,13 @@
 use super::driver::{Driver, Identity};
 use crate::{
     bootstrap::{Cluster, ClusterId},
-    choice::Choice as _,
+    choice::StringEnum as _,
     node::ClusterName,
 };
 
 /// The cluster that a server belongs to, as far as the server's own identity proves it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Belonging {
+pub enum ClusterMatch {
     /// The server belongs to the cluster that this agent knows.
     Same(ClusterId),
     /// The server belongs to another cluster, which agents would adopt under this id.
@@ -19,7 +19,7 @@ pub enum Belonging {
     Open,
 }
 
-impl Belonging {
+impl ClusterMatch {
     /// Determines the cluster of a server with this identity. `cluster` is the cluster that the agent knows, if any.
     pub fn of(
         driver: &dyn Driver,
@@ -29,14 +29,14 @@ impl Belonging {
     ) -> Self {
         let Some(cluster) = cluster else { return Self::Open };
         let adopted = adopted(driver, name, identity);
-        let Some(founding) = &cluster.founding else {
+        let Some(initial_config) = &cluster.founding else {
             return if adopted == cluster.id { Self::Same(cluster.id) } else { Self::Open };
         };
-        match driver.founded_as(founding) {
+        match driver.founded_as(initial_config) {
             names if names.is_empty() => Self::Open,
             names if names.contains(&identity.group) => Self::Same(cluster.id),
             // Before drivers existed, a server may have been initialised with any token or group name.
-            _ if founding.is_legacy() => Self::Open,
+            _ if initial_config.is_legacy() => Self::Open,
             _ => Self::Other(adopted),
         }
     }

@@ -13,17 +13,18 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::{net::TcpStream, sync::watch, time::timeout};
 
-use self::agreement::{Agreement, Peer, View};
+use self::agreement::{ChronikMemberView, ChronikMemberViews, ChronikPeerProbe};
 use super::{
     client::http::Client,
     driver::{
-        ASK_WITHIN, Answer, Ask, AskError, Changing, DataError, DataPlace, Driver, Fault, Identity,
-        MemberChange, SIGHT_WITHIN, ServerMember, Sight,
+        DataError, Driver, Fault, Identity, MemberChange, PROBE_TIMEOUT, SERVER_POLL_TIMEOUT,
+        ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
+        ServerRequestError, UpMembersFuture,
     },
     health::MemberHealth,
     kind::{DefaultEndpoint, Kind},
 };
-use crate::{admission, bootstrap::Founding, node::Endpoints};
+use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
 
 /// The Raft port, by which members identify each other.
 const RAFT: DefaultEndpoint = DefaultEndpoint { names: &["raft"], port: 5001 };
@@ -32,7 +33,8 @@ const RAFT: DefaultEndpoint = DefaultEndpoint { names: &["raft"], port: 5001 };
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
 /// Timeout for connecting to a Raft port after an API request failed: what is left of the time for a poll or a probe.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
-const _: () = assert!(REQUEST_TIMEOUT.as_millis() * 3 + CONNECT_TIMEOUT.as_millis() < ASK_WITHIN.as_millis());
+const _: () =
+    assert!(REQUEST_TIMEOUT.as_millis() * 3 + CONNECT_TIMEOUT.as_millis() < SERVER_POLL_TIMEOUT.as_millis());
 /// With the request that precedes it, a change stays within the six seconds that [`Driver::change`] allows.
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(4_700);
 const HEALTH: &str = "/admin/health";
@@ -43,12 +45,12 @@ const REMOVE: &str = "/admin/remove-node";
 /// Interval between checks that a change was applied: two ticks of Chronik's Raft loop.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// With fewer members, Chronik removes one only with `force`. The agent has made its own quorum check by then.
-const UNFORCED: usize = 4;
+const MIN_MEMBERS_WITHOUT_FORCE: usize = 4;
 /// Versions that discard their Raft log at startup. With other versions, a restart alone does not hold back changes.
-const FORGETS_LOG: &[&str] = &["2.10.0", "2.10.1", "2.10.2", "2.10.3", "2.10.4"];
+const VERSIONS_THAT_DISCARD_LOG: &[&str] = &["2.10.0", "2.10.1", "2.10.2", "2.10.3", "2.10.4"];
 /// Chronik has no learners and no conditional changes.
-const ABILITY: admission::Kind =
-    admission::Kind { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
+const CAPABILITIES: admission::ReconfigCapabilities =
+    admission::ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
 
 /// The local Chronik server.
 #[derive(Debug)]
@@ -56,7 +58,7 @@ struct Chronik {
     client: Client,
     /// The Raft address that the agent advertises.
     raft_addr: Option<String>,
-    agreement: watch::Sender<Agreement>,
+    member_views: watch::Sender<ChronikMemberViews>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -73,7 +75,7 @@ struct Status {
 
 /// The reply to a change. Its HTTP status is 200 even if the change was rejected.
 #[derive(Debug, Deserialize)]
-struct Changed {
+struct ChronikChangeReply {
     success: bool,
     message: String,
 }
@@ -82,11 +84,11 @@ impl Chronik {
     /// Creates a driver for the server that `client` connects to and whose agent advertises `own`.
     fn new(client: Client, own: &Endpoints) -> Self {
         let raft_addr = RAFT.of(own).map(|(_, address)| address.to_owned());
-        Self { client, raft_addr, agreement: watch::Sender::default() }
+        Self { client, raft_addr, member_views: watch::Sender::default() }
     }
 
-    async fn answer(&self) -> Result<Answer, AskError> {
-        let view: View = self.get(HEALTH).await?;
+    async fn read_state(&self) -> Result<ServerPollResult, ServerRequestError> {
+        let view: ChronikMemberView = self.get(HEALTH).await?;
         let me = view.node_id;
         if !view.voters.contains(&me) {
             let problem = if view.voters.is_empty() {
@@ -99,13 +101,13 @@ impl Chronik {
         let version: Version = self.get(VERSION).await?;
         // Requested from the leader too, because only this request verifies the API key.
         let leader = self.leader().await?;
-        self.agreement.send_modify(|agreement| agreement.handle_local(view.clone()));
-        let agreement = self.agreement.borrow();
-        let mut troubles = agreement.troubles();
+        self.member_views.send_modify(|agreement| agreement.handle_local(view.clone()));
+        let agreement = self.member_views.borrow();
+        let mut problems = agreement.problems();
         let leader = match leader {
             _ if agreement.is_disputed_leader() => None,
             Some(leader) if !view.voters.contains(&leader) => {
-                troubles.push(format!(
+                problems.push(format!(
                     "node {me} missed a membership change: its leader, node {leader}, is not among its voters; \
                      restart Chronik on node {me}"
                 ));
@@ -114,28 +116,28 @@ impl Chronik {
             // The replies contradict each other if an election fell between them.
             Some(leader) if view.is_leader == (leader == me) => Some(leader),
             _ => {
-                troubles.push(
+                problems.push(
                     "Chronik has no leader; start a majority of the members and check their logs".to_owned(),
                 );
                 None
             }
         };
-        Ok(Answer {
+        Ok(ServerPollResult {
             identity: Identity { group: String::new(), member: me.to_string() },
             version: Some(version.version),
             leader: leader.map(|leader| leader.to_string()),
             index: None,
             list_version: None,
             members: view.voters.into_iter().map(member).collect(),
-            troubles,
+            troubles: problems,
         })
     }
 
     /// Distinguishes a hung local server from a stopped one: Chronik opens its Raft port first and its API last.
-    async fn diagnose(&self, error: AskError) -> AskError {
+    async fn diagnose(&self, error: ServerRequestError) -> ServerRequestError {
         let symptom = if let Fault::Unreachable(cause) = &error.fault {
             // The next reply comes from a new process.
-            self.agreement.send_replace(Agreement::default());
+            self.member_views.send_replace(ChronikMemberViews::default());
             cause
         } else if matches!(error.fault, Fault::Silent(_)) {
             "timed out"
@@ -148,72 +150,77 @@ impl Chronik {
                     "{symptom}, although its Raft port {addr} is open; if this lasts for more than a minute, Chronik is \
                      probably hung and must be killed"
                 );
-                AskError { fault: Fault::Unreachable(cause), ..error }
+                ServerRequestError { fault: Fault::Unreachable(cause), ..error }
             }
             _ => error,
         }
     }
 
     /// Returns the leader's node id. The reply ends with an unbounded list of partitions, which is not read.
-    async fn leader(&self) -> Result<Option<u16>, AskError> {
-        let start = self.client.start_of(STATUS, REQUEST_TIMEOUT).await?;
+    async fn leader(&self) -> Result<Option<u16>, ServerRequestError> {
+        let start = self.client.get_prefix(STATUS, REQUEST_TIMEOUT).await?;
         let start = String::from_utf8_lossy(&start);
         let status = start.split_once(r#","partitions":"#).map(|(status, _)| format!("{status}}}"));
         let status: Status = parse(&self.client, STATUS, status.as_deref().unwrap_or(&start).as_bytes())?;
         Ok(status.leader_id)
     }
 
-    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, AskError> {
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ServerRequestError> {
         let reply = self.client.send(path, None, REQUEST_TIMEOUT).await?;
         parse(&self.client, path, &reply.body)
     }
 
-    async fn probe_members(&self, answer: &Answer) -> MemberHealth {
+    async fn probe_members(&self, answer: &ServerPollResult) -> MemberHealth {
         let others = answer.members.iter().filter(|member| member.member != answer.identity.member);
         let probes = others.map(async |member| Some((member.number?, self.probe_peer(member).await)));
-        let mut peers: BTreeMap<u16, Peer> = join_all(probes).await.into_iter().flatten().collect();
-        if !answer.version.as_deref().is_some_and(|version| FORGETS_LOG.contains(&version)) {
-            peers.retain(|_, peer| *peer != Peer::Stopped);
+        let mut peers: BTreeMap<u16, ChronikPeerProbe> =
+            join_all(probes).await.into_iter().flatten().collect();
+        if !answer.version.as_deref().is_some_and(|version| VERSIONS_THAT_DISCARD_LOG.contains(&version)) {
+            peers.retain(|_, peer| *peer != ChronikPeerProbe::Stopped);
         }
         let mut health = MemberHealth::default();
         health.up.insert(answer.identity.member.clone());
         for (id, peer) in &peers {
             match peer {
-                Peer::Up(_) => health.up.extend([id.to_string()]),
-                Peer::Unknown(error) => health.unknown.extend([(id.to_string(), error.clone())]),
-                Peer::Stopped | Peer::Down => {}
+                ChronikPeerProbe::Up(_) => health.up.extend([id.to_string()]),
+                ChronikPeerProbe::Unknown(error) => health.unknown.extend([(id.to_string(), error.clone())]),
+                ChronikPeerProbe::Stopped | ChronikPeerProbe::Down => {}
             }
         }
-        self.agreement.send_modify(|agreement| agreement.handle_peers(peers));
+        self.member_views.send_modify(|agreement| agreement.handle_peers(peers));
         health
     }
 
     /// Requests a member's view from the host of its Raft address, on the same API port as the local server's.
-    async fn probe_peer(&self, member: &ServerMember) -> Peer {
+    async fn probe_peer(&self, member: &ServerMember) -> ChronikPeerProbe {
         // A node id without an address is not assigned to any agent, so `exec` starts no server with it.
-        let Some(raft_addr) = member.addresses.first() else { return Peer::Down };
+        let Some(raft_addr) = member.addresses.first() else { return ChronikPeerProbe::Down };
         let client = match raft_addr.parse::<Address>() {
-            Ok(address) => self.client.elsewhere(address.host, self.client.url().port),
-            Err(error) => return Peer::Unknown(format!("invalid Raft address {raft_addr:?}: {error}")),
+            Ok(address) => self.client.for_address(address.host, self.client.url().port),
+            Err(error) => {
+                return ChronikPeerProbe::Unknown(format!("invalid Raft address {raft_addr:?}: {error}"));
+            }
         };
-        let reply = client.send(HEALTH, None, SIGHT_WITHIN).await;
-        match reply.and_then(|reply| parse::<View>(&client, HEALTH, &reply.body)) {
-            Ok(view) if Some(view.node_id) == member.number && !view.voters.is_empty() => Peer::Up(view),
-            Ok(_) => Peer::Down,
-            Err(error) if error.fault.is_inconclusive() => Peer::Unknown(error.to_string()),
+        let reply = client.send(HEALTH, None, PROBE_TIMEOUT).await;
+        match reply.and_then(|reply| parse::<ChronikMemberView>(&client, HEALTH, &reply.body)) {
+            Ok(view) if Some(view.node_id) == member.number && !view.voters.is_empty() => {
+                ChronikPeerProbe::Up(view)
+            }
+            Ok(_) => ChronikPeerProbe::Down,
+            Err(error) if error.fault.is_inconclusive() => ChronikPeerProbe::Unknown(error.to_string()),
             Err(_) => match connect(raft_addr).await {
-                Ok(()) => Peer::Unknown(format!(
+                Ok(()) => ChronikPeerProbe::Unknown(format!(
                     "its Raft port is open but {} does not respond; if this lasts, make that port reachable or restart the server",
                     client.url()
                 )),
-                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Peer::Stopped,
-                Err(_) => Peer::Down,
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => ChronikPeerProbe::Stopped,
+                Err(_) => ChronikPeerProbe::Down,
             },
         }
     }
 
-    async fn change_members(&self, change: &MemberChange) -> Result<(), AskError> {
-        let view: View = self.get(HEALTH).await?;
+    async fn change_members(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
+        let view: ChronikMemberView = self.get(HEALTH).await?;
         match change {
             MemberChange::Admit { endpoints, number: Some(number), .. } => {
                 let address =
@@ -233,7 +240,7 @@ impl Chronik {
                     let problem = "Chronik cannot transfer leadership; restart this server so that another one is elected".to_owned();
                     return Err(self.client.fault(REMOVE, Fault::Refused(problem)));
                 }
-                let body = json!({"node_id": number, "force": view.voters.len() < UNFORCED});
+                let body = json!({"node_id": number, "force": view.voters.len() < MIN_MEMBERS_WITHOUT_FORCE});
                 self.propose(REMOVE, &body, number, &view).await
             }
             MemberChange::Admit { number: None, .. }
@@ -247,21 +254,31 @@ impl Chronik {
     }
 
     /// Proposes to add or remove node `id` and waits until the leader has applied that. Chronik replies before the commit.
-    async fn propose(&self, path: &str, body: &Value, id: u16, before: &View) -> Result<(), AskError> {
+    async fn propose(
+        &self,
+        path: &str,
+        body: &Value,
+        id: u16,
+        before: &ChronikMemberView,
+    ) -> Result<(), ServerRequestError> {
         let was_voter = before.voters.contains(&id);
-        if let Some(obstacle) = self.agreement.borrow().obstacle(was_voter.then_some(id)) {
+        if let Some(obstacle) = self.member_views.borrow().change_blocker(was_voter.then_some(id)) {
             return Err(self.client.fault(path, Fault::Refused(format!("blocked by the agent: {obstacle}"))));
         }
         let mut is_accepted = false;
         let applied = async {
             let reply = self.client.send(path, Some(body.to_string().into()), COMMIT_TIMEOUT).await?;
-            let changed: Changed = parse(&self.client, path, &reply.body)?;
+            let changed: ChronikChangeReply = parse(&self.client, path, &reply.body)?;
             if !changed.success {
                 return Err(self.client.fault(path, Fault::refused(&changed.message)));
             }
             is_accepted = true;
             // One failed poll must not end the wait: an admission that commits unnoticed leaves a node id without an agent.
-            while !self.get::<View>(HEALTH).await.is_ok_and(|view| view.voters.contains(&id) != was_voter) {
+            while !self
+                .get::<ChronikMemberView>(HEALTH)
+                .await
+                .is_ok_and(|view| view.voters.contains(&id) != was_voter)
+            {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             Ok(())
@@ -269,7 +286,7 @@ impl Chronik {
         let fault = match timeout(COMMIT_TIMEOUT, applied).await {
             Ok(result) => return result,
             Err(_) if is_accepted => {
-                self.agreement.send_modify(Agreement::handle_uncommitted_change);
+                self.member_views.send_modify(ChronikMemberViews::handle_uncommitted_change);
                 Fault::Refused(agreement::uncommitted_change(before.node_id))
             }
             Err(_) => Fault::Silent(COMMIT_TIMEOUT),
@@ -278,7 +295,7 @@ impl Chronik {
     }
 }
 
-fn parse<T: DeserializeOwned>(client: &Client, path: &str, body: &[u8]) -> Result<T, AskError> {
+fn parse<T: DeserializeOwned>(client: &Client, path: &str, body: &[u8]) -> Result<T, ServerRequestError> {
     serde_json::from_slice(body).map_err(|error| client.fault(path, Fault::not_understood(error)))
 }
 
@@ -308,45 +325,45 @@ impl Driver for Chronik {
         self.client.url().to_string()
     }
 
-    fn look(&self, place: &DataPlace) -> Result<Option<Identity>, DataError> {
+    fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError> {
         let problem = "Chronik's data contains no cluster id".to_owned();
         Err(DataError { path: place.dir.clone(), problem })
     }
 
     /// Returns a single empty name, because Chronik has no name for its cluster.
-    fn founded_as(&self, _: &Founding) -> Vec<String> {
+    fn founded_as(&self, _: &InitialConfig) -> Vec<String> {
         vec![String::new()]
     }
 
     /// Returns the API port and the API key as template values.
-    fn values(&self) -> Result<Vec<(&'static str, String)>, AskError> {
+    fn values(&self) -> Result<Vec<(&'static str, String)>, ServerRequestError> {
         let key = self.client.secret().map_err(|fault| self.client.fault("", fault))?;
         let port = ("api_port", self.client.url().port.to_string());
         Ok([port].into_iter().chain(key.map(|key| ("api_key", key))).collect())
     }
 
-    fn ask(&self) -> Ask<'_> {
+    fn ask(&self) -> ServerPollFuture<'_> {
         Box::pin(async {
-            match self.answer().await {
+            match self.read_state().await {
                 Ok(answer) => Ok(answer),
                 Err(error) => Err(self.diagnose(error).await),
             }
         })
     }
 
-    fn ability(&self) -> Option<admission::Kind> {
-        Some(ABILITY)
+    fn ability(&self) -> Option<admission::ReconfigCapabilities> {
+        Some(CAPABILITIES)
     }
 
-    fn sight<'a>(&'a self, answer: &'a Answer) -> Sight<'a> {
+    fn sight<'a>(&'a self, answer: &'a ServerPollResult) -> UpMembersFuture<'a> {
         Box::pin(async { self.probe_members(answer).await.up })
     }
 
-    fn probe<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, MemberHealth> {
+    fn probe<'a>(&'a self, answer: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
         Box::pin(self.probe_members(answer))
     }
 
-    fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> Changing<'a> {
+    fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {
         Box::pin(self.change_members(change))
     }
 }

@@ -6,7 +6,7 @@ use super::{
     client::{tls::TlsFiles, url::Url},
     driver::Driver,
     fault::Fault,
-    kind::Facts,
+    kind::ServerKindProperties,
     launch::built_in::BuiltInTemplate,
     secret,
 };
@@ -30,7 +30,7 @@ pub(crate) struct Properties {
     pub(super) name: &'static str,
     /// The product name and the supported versions.
     pub(super) description: &'static str,
-    pub(super) facts: Facts,
+    pub(super) facts: ServerKindProperties,
     /// Checks that the file given by `--server-secret-file` is readable and has the format that this server needs.
     pub(super) check_secret: fn(&Path) -> Result<(), Fault>,
     /// True if a poll may omit the leader and which members are up. The agents then rely on their own view.
@@ -43,7 +43,11 @@ pub(crate) struct Properties {
 
 impl Properties {
     /// Creates the properties of a server that has no templates and no demo, and accepts any secret.
-    pub(super) const fn new(name: &'static str, description: &'static str, facts: Facts) -> Self {
+    pub(super) const fn new(
+        name: &'static str,
+        description: &'static str,
+        facts: ServerKindProperties,
+    ) -> Self {
         Self {
             name,
             description,

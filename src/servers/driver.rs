@@ -9,15 +9,15 @@ use std::{
 
 use futures_util::future::BoxFuture;
 
-pub(super) use super::fault::{AskError, Fault};
+pub(super) use super::fault::{Fault, ServerRequestError};
 use super::{
     health::{MemberHealth, Replication},
     kind::Kind,
 };
 use crate::{
     admission,
-    bootstrap::{Founding, ServerId},
-    choice::Choice as _,
+    bootstrap::{InitialConfig, ServerId},
+    choice::StringEnum as _,
     node::Endpoints,
 };
 
@@ -34,11 +34,11 @@ pub trait Driver: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// Fails if there is data but it does not identify its server.
-    fn look(&self, place: &DataPlace) -> Result<Option<Identity>, DataError>;
+    fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError>;
 
     /// Returns the directory that the server writes or replaces just before it first takes part in a cluster, and
     /// leaves untouched until then.
-    fn first_filled(&self, place: &DataPlace) -> PathBuf {
+    fn first_filled(&self, place: &ServerDataDirs) -> PathBuf {
         place.dir.clone()
     }
 
@@ -47,7 +47,7 @@ pub trait Driver: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// Fails if the log cannot be read.
-    fn last_entry(&self, _: &DataPlace) -> Result<Option<u64>, DataError> {
+    fn last_entry(&self, _: &ServerDataDirs) -> Result<Option<u64>, DataError> {
         Ok(None)
     }
 
@@ -70,28 +70,28 @@ pub trait Driver: fmt::Debug + Send + Sync {
 
     /// Returns the cluster names that this kind of server would derive from the initial configuration, one for each way
     /// of writing the founders' addresses. The list is empty if the name cannot be derived.
-    fn founded_as(&self, founding: &Founding) -> Vec<String>;
+    fn founded_as(&self, initial_config: &InitialConfig) -> Vec<String>;
 
     /// Returns the extra values that the server's configuration template needs in addition to the bootstrap decision.
     ///
     /// # Errors
     /// Fails if the file given by `--server-secret-file` is unusable.
-    fn values(&self) -> Result<Vec<(&'static str, String)>, AskError> {
+    fn values(&self) -> Result<Vec<(&'static str, String)>, ServerRequestError> {
         Ok(Vec::new())
     }
 
     /// Returns the reason why a server without data must not start yet; `None` if it may start. The arguments are the
     /// endpoints of the servers that should already be running, and the current Unix time in milliseconds. Returns
     /// within two seconds.
-    fn lacks<'a>(&'a self, _: &'a [Endpoints], _: u64) -> Lack<'a> {
+    fn lacks<'a>(&'a self, _: &'a [Endpoints], _: u64) -> StartBlockerFuture<'a> {
         Box::pin(std::future::ready(None))
     }
 
     /// Polls the local server for its state. Returns within four seconds, and limits the size of the response.
-    fn ask(&self) -> Ask<'_>;
+    fn ask(&self) -> ServerPollFuture<'_>;
 
     /// Like [`Self::ask`], given the server ids that the agents have reported. For servers that cannot always name their cluster.
-    fn ask_among<'a>(&'a self, _known: &'a [ServerId]) -> Ask<'a> {
+    fn ask_among<'a>(&'a self, _known: &'a [ServerId]) -> ServerPollFuture<'a> {
         self.ask()
     }
 
@@ -103,23 +103,23 @@ pub trait Driver: fmt::Debug + Send + Sync {
 
     /// Renames the members in a poll result to the names that agents know them by, if the server reports them under
     /// other names.
-    fn recognise(&self, _: &mut Answer, _: &mut dyn Iterator<Item = &ServerId>) {}
+    fn recognise(&self, _: &mut ServerPollResult, _: &mut dyn Iterator<Item = &ServerId>) {}
 
     /// Returns which membership changes this kind of server supports; `None` if the driver cannot change the
     /// membership.
-    fn ability(&self) -> Option<admission::Kind> {
+    fn ability(&self) -> Option<admission::ReconfigCapabilities> {
         None
     }
 
     /// Makes the running server continue as the only member, keeping its data, to recover from quorum loss. Returns
     /// within six seconds.
-    fn go_alone(&self) -> Changing<'_> {
+    fn go_alone(&self) -> ServerChangeFuture<'_> {
         Box::pin(std::future::ready(Ok(())))
     }
 
     /// Returns the ids of the members in `answer` that are currently up, as seen from this host. By default this relies
     /// on what the server reported; a driver may probe the members itself. Returns within two seconds.
-    fn sight<'a>(&'a self, answer: &'a Answer) -> Sight<'a> {
+    fn sight<'a>(&'a self, answer: &'a ServerPollResult) -> UpMembersFuture<'a> {
         let up = answer.members.iter().filter(|member| member.is_up == Some(true));
         Box::pin(std::future::ready(up.map(|member| member.member.clone()).collect()))
     }
@@ -127,7 +127,7 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// Classifies each member of `answer` as up, down or unknown. Returns within two seconds.
     ///
     /// The default treats every member outside [`Self::sight`] as down. Override it if a check can be inconclusive.
-    fn probe<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, MemberHealth> {
+    fn probe<'a>(&'a self, answer: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
         Box::pin(async { MemberHealth { up: self.sight(answer).await, ..MemberHealth::default() } })
     }
 
@@ -135,48 +135,55 @@ pub trait Driver: fmt::Debug + Send + Sync {
     ///
     /// A running member is removed only if the leader's agent gets [`Replication::Complete`]; an error counts as incomplete.
     /// `health --for replicated` uses each agent's own result. The default suits servers whose voters all hold all the data.
-    fn replication<'a>(&'a self, _: &'a Answer) -> BoxFuture<'a, Result<Replication, AskError>> {
+    fn replication<'a>(
+        &'a self,
+        _: &'a ServerPollResult,
+    ) -> BoxFuture<'a, Result<Replication, ServerRequestError>> {
         Box::pin(std::future::ready(Ok(Replication::Complete)))
     }
 
     /// Starts to restore missing replicas. The leader's agent calls this repeatedly while replication is pending, so it must be
     /// idempotent and work from the server's current state alone. Returns within six seconds.
-    fn restore_replicas<'a>(&'a self, _: &'a Answer) -> Changing<'a> {
+    fn restore_replicas<'a>(&'a self, _: &'a ServerPollResult) -> ServerChangeFuture<'a> {
         Box::pin(std::future::ready(Ok(())))
     }
 
     /// Tries to clear a leader that keeps refusing a change although all members are up, by transferring its leadership.
     /// Returns `None` if that does not help with this kind of server or this `refusal`. The future ends within six seconds.
-    fn clear_stuck_leader<'a>(&'a self, _: &'a Answer, _refusal: &AskError) -> Option<Changing<'a>> {
+    fn clear_stuck_leader<'a>(
+        &'a self,
+        _: &'a ServerPollResult,
+        _refusal: &ServerRequestError,
+    ) -> Option<ServerChangeFuture<'a>> {
         None
     }
 
     /// Applies one membership change through the local server, which must be the leader. If `on_version` is set, the
     /// change is applied only if the cluster configuration still has that version. Returns within six seconds.
-    fn change<'a>(&'a self, change: &'a MemberChange, on_version: Option<u64>) -> Changing<'a>;
+    fn change<'a>(&'a self, change: &'a MemberChange, on_version: Option<u64>) -> ServerChangeFuture<'a>;
 }
 
 /// Timeout for one poll of the local server, including all its requests. A local server responds within milliseconds,
 /// or up to a second if it is waiting for its disk.
-pub(super) const ASK_WITHIN: Duration = Duration::from_secs(4);
+pub(super) const SERVER_POLL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Timeout for probing all members concurrently. A member whose host is down never responds.
-pub(super) const SIGHT_WITHIN: Duration = Duration::from_millis(1_500);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Timeout for one membership change. etcd gives up on its own after seven seconds; other servers are given only as
 /// long as they need to elect a new leader.
-pub(super) const CHANGE_WITHIN: Duration = Duration::from_secs(5);
+pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A future that resolves to the result of polling the local server.
-pub type Ask<'a> = BoxFuture<'a, Result<Answer, AskError>>;
+pub type ServerPollFuture<'a> = BoxFuture<'a, Result<ServerPollResult, ServerRequestError>>;
 
 /// A future that resolves to the ids of the members that are up.
-pub type Sight<'a> = BoxFuture<'a, BTreeSet<String>>;
+pub type UpMembersFuture<'a> = BoxFuture<'a, BTreeSet<String>>;
 
 /// A future that resolves to the reason, if any, why a server must not start yet.
-pub type Lack<'a> = BoxFuture<'a, Option<String>>;
+pub type StartBlockerFuture<'a> = BoxFuture<'a, Option<String>>;
 
 /// A future that completes when a change to the server has succeeded or failed.
-pub type Changing<'a> = BoxFuture<'a, Result<(), AskError>>;
+pub type ServerChangeFuture<'a> = BoxFuture<'a, Result<(), ServerRequestError>>;
 
 /// A single change to the membership of the server's cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -225,7 +232,7 @@ pub enum MemberChange {
 impl MemberChange {
     /// Returns the member to remove and the failed members that may be removed with it. Fails for any other change:
     /// servers that join automatically need only removals.
-    pub(super) fn removed(&self) -> Result<(&str, &BTreeSet<String>), Fault> {
+    pub(super) fn as_removal(&self) -> Result<(&str, &BTreeSet<String>), Fault> {
         match self {
             Self::Remove { member, gone } => Ok((member, gone)),
             Self::Admit { .. } | Self::Promote { .. } | Self::Swap { .. } | Self::Move { .. } => {
@@ -262,7 +269,7 @@ fn member_id(kind: Kind, group: &str, member: &str) -> Option<ServerId> {
 
 /// The directories that hold a server's data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DataPlace {
+pub struct ServerDataDirs {
     /// The data directory.
     pub dir: PathBuf,
     /// The directory of the server's write-ahead log, if it is kept separately.
@@ -271,7 +278,7 @@ pub struct DataPlace {
 
 /// The state of the local server and its cluster, from a successful poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct ServerPollResult {
     /// The identity of the responding server.
     pub identity: Identity,
     /// The server's software version.
@@ -288,7 +295,7 @@ pub struct Answer {
     pub troubles: Vec<String>,
 }
 
-impl Answer {
+impl ServerPollResult {
     /// Returns the id by which agents know `member`.
     pub fn member_id(&self, kind: Kind, member: &ServerMember) -> Option<ServerId> {
         member_id(kind, &self.identity.group, &member.member)

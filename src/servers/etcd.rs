@@ -19,26 +19,27 @@ use prost::Message;
 use serde::Serialize;
 
 use self::{
-    local::Local,
+    local::LocalEtcdMember,
     messages::{
         ADD, AddRequest, Empty, MOVE_LEADER, MemberRequest, Method, MoveLeaderRequest, PROMOTE, REMOVE,
         UPDATE, hex,
     },
-    peers::Peers,
+    peers::EtcdPeerClient,
     session::{Session, is_refusal},
 };
 use super::{
     client::http::Client,
     driver::{
-        ASK_WITHIN, Answer, Ask, AskError, CHANGE_WITHIN, Changing, DataError, DataPlace, Driver, Fault,
-        Identity, MemberChange, ServerMember, Sight,
+        CHANGE_TIMEOUT, DataError, Driver, Fault, Identity, MemberChange, SERVER_POLL_TIMEOUT,
+        ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
+        ServerRequestError, UpMembersFuture,
     },
     health::MemberHealth,
     kind::{DefaultEndpoint, Kind},
 };
 use crate::{
     admission,
-    bootstrap::{Founding, ServerId},
+    bootstrap::{InitialConfig, ServerId},
     node::Endpoints,
 };
 
@@ -47,24 +48,30 @@ const PEER: DefaultEndpoint = DefaultEndpoint { names: &["peer", "etcd-peer"], p
 
 /// The limits that hold on every supported version: one learner, one change at a time, and no new member while a voter is
 /// disconnected. Versions 3.5.30 and 3.6.11 relax the last one, but still refuse with one of three voters down.
-const ABILITY: admission::Kind =
-    admission::Kind { learner_room: 1, can_swap: false, admits_beside_the_dead: false };
+const CAPABILITIES: admission::ReconfigCapabilities =
+    admission::ReconfigCapabilities { learner_room: 1, can_swap: false, admits_beside_the_dead: false };
 
 /// The driver of one etcd member.
 #[derive(Debug)]
 struct Etcd {
-    local: Local,
+    local: LocalEtcdMember,
 }
 
 impl Etcd {
     /// Creates a driver for the member at `client`, whose agent advertises `own`.
     fn new(client: Client, own: &Endpoints) -> Self {
         let address = PEER.of(own).map(|(_, address)| address.to_owned());
-        Self { local: Local { peers: Peers::new(client.clone()), session: Session::new(client), address } }
+        Self {
+            local: LocalEtcdMember {
+                peers: EtcdPeerClient::new(client.clone()),
+                session: Session::new(client),
+                address,
+            },
+        }
     }
 
-    async fn change_members(&self, change: &MemberChange) -> Result<(), AskError> {
-        let answer = self.local.by_api().await?;
+    async fn change_members(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
+        let answer = self.local.read_from_api().await?;
         let urls = |address| vec![self.local.peers.url(address)];
         let request = |member, peer_urls| self.parse_id(member).map(|id| MemberRequest { id, peer_urls });
         match change {
@@ -99,7 +106,10 @@ impl Etcd {
     }
 
     /// Transfers leadership from the local member to a running voter, and returns that voter.
-    async fn transfer_leadership<'a>(&self, answer: &'a Answer) -> Result<&'a ServerMember, AskError> {
+    async fn transfer_leadership<'a>(
+        &self,
+        answer: &'a ServerPollResult,
+    ) -> Result<&'a ServerMember, ServerRequestError> {
         let target = successor(answer, &self.probe(answer).await);
         let target =
             target.ok_or_else(|| self.refusal("cannot transfer leadership: no other voter is running"))?;
@@ -107,24 +117,28 @@ impl Etcd {
         Ok(target)
     }
 
-    async fn submit(&self, method: Method, request: &(impl Message + Serialize)) -> Result<(), AskError> {
-        self.local.session.call(method, request, CHANGE_WITHIN).await.map(|Empty {}| ())
+    async fn submit(
+        &self,
+        method: Method,
+        request: &(impl Message + Serialize),
+    ) -> Result<(), ServerRequestError> {
+        self.local.session.call(method, request, CHANGE_TIMEOUT).await.map(|Empty {}| ())
     }
 
-    fn parse_id(&self, member: &str) -> Result<u64, AskError> {
+    fn parse_id(&self, member: &str) -> Result<u64, ServerRequestError> {
         u64::from_str_radix(member, 16).map_err(|_| self.refusal(&format!("invalid member id {member:?}")))
     }
 
-    fn refusal(&self, problem: &str) -> AskError {
+    fn refusal(&self, problem: &str) -> ServerRequestError {
         self.local.error("", Fault::refused(problem))
     }
 
     /// Limits the total time of an operation that takes several requests.
-    fn bounded<'a, T: 'a>(
+    fn with_timeout<'a, T: 'a>(
         &'a self,
         limit: Duration,
-        operation: BoxFuture<'a, Result<T, AskError>>,
-    ) -> BoxFuture<'a, Result<T, AskError>> {
+        operation: BoxFuture<'a, Result<T, ServerRequestError>>,
+    ) -> BoxFuture<'a, Result<T, ServerRequestError>> {
         Box::pin(async move {
             let result = tokio::time::timeout(limit, operation).await;
             result.unwrap_or_else(|_| Err(self.local.error("", Fault::Silent(limit))))
@@ -137,7 +151,7 @@ impl Etcd {
 ///
 /// A voter whose health is unknown is the second choice. That is safe, because Raft abandons a transfer to a member
 /// that does not catch up.
-fn successor<'a>(answer: &'a Answer, health: &MemberHealth) -> Option<&'a ServerMember> {
+fn successor<'a>(answer: &'a ServerPollResult, health: &MemberHealth) -> Option<&'a ServerMember> {
     let me = &answer.identity.member;
     let voters = answer.members.iter().filter(|voter| voter.votes && voter.member != *me);
     voters
@@ -155,7 +169,7 @@ fn can_update_learner(version: &str) -> bool {
 }
 
 /// Returns the directory of etcd's write-ahead log.
-fn log(place: &DataPlace) -> PathBuf {
+fn wal_dir(place: &ServerDataDirs) -> PathBuf {
     place.log_dir.clone().unwrap_or_else(|| place.dir.join("member/wal"))
 }
 
@@ -168,49 +182,49 @@ impl Driver for Etcd {
         self.local.session.client.url().to_string()
     }
 
-    fn look(&self, place: &DataPlace) -> Result<Option<Identity>, DataError> {
-        let ids = wal::identity(&log(place))?;
+    fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError> {
+        let ids = wal::identity(&wal_dir(place))?;
         Ok(ids.map(|ids| Identity { group: hex(ids.cluster), member: hex(ids.member) }))
     }
 
     /// Returns the write-ahead log directory. etcd writes its first log elsewhere, and then renames it into place
     /// atomically.
-    fn first_filled(&self, place: &DataPlace) -> PathBuf {
-        log(place)
+    fn first_filled(&self, place: &ServerDataDirs) -> PathBuf {
+        wal_dir(place)
     }
 
-    fn last_entry(&self, place: &DataPlace) -> Result<Option<u64>, DataError> {
-        wal::last_entry(&log(place))
+    fn last_entry(&self, place: &ServerDataDirs) -> Result<Option<u64>, DataError> {
+        wal::last_entry(&wal_dir(place))
     }
 
-    fn founded_as(&self, founding: &Founding) -> Vec<String> {
-        let founders = founding.founders().iter();
+    fn founded_as(&self, initial_config: &InitialConfig) -> Vec<String> {
+        let founders = initial_config.founders().iter();
         let peers: Option<Vec<&str>> = founders.map(|founder| Some(PEER.of(&founder.endpoints)?.1)).collect();
-        let token = founding.id().to_string();
+        let token = initial_config.id().to_string();
         let name = |scheme| {
             let urls = peers.iter().flatten().map(|peer| format!("{scheme}://{peer}"));
-            hex(identity::cluster(urls, &token))
+            hex(identity::compute_cluster_id(urls, &token))
         };
         if peers.is_some() { ["http", "https"].map(name).to_vec() } else { Vec::new() }
     }
 
-    fn ask(&self) -> Ask<'_> {
+    fn ask(&self) -> ServerPollFuture<'_> {
         self.ask_among(&[])
     }
 
-    fn ask_among<'a>(&'a self, known: &'a [ServerId]) -> Ask<'a> {
-        self.bounded(ASK_WITHIN, Box::pin(self.local.answer(known)))
+    fn ask_among<'a>(&'a self, known: &'a [ServerId]) -> ServerPollFuture<'a> {
+        self.with_timeout(SERVER_POLL_TIMEOUT, Box::pin(self.local.read_state(known)))
     }
 
-    fn ability(&self) -> Option<admission::Kind> {
-        Some(ABILITY)
+    fn ability(&self) -> Option<admission::ReconfigCapabilities> {
+        Some(CAPABILITIES)
     }
 
-    fn sight<'a>(&'a self, answer: &'a Answer) -> Sight<'a> {
+    fn sight<'a>(&'a self, answer: &'a ServerPollResult) -> UpMembersFuture<'a> {
         Box::pin(async { self.probe(answer).await.up })
     }
 
-    fn probe<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, MemberHealth> {
+    fn probe<'a>(&'a self, answer: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
         let Identity { group, member: me } = &answer.identity;
         let others: Vec<_> = answer.members.iter().filter(|member| member.member != *me).collect();
         Box::pin(async move {
@@ -223,13 +237,18 @@ impl Driver for Etcd {
     /// Transfers leadership if etcd refuses a change with "unhealthy cluster". A request that times out after a peer
     /// has reconnected leaves that peer marked inactive, and the leader then refuses changes indefinitely. The mark is
     /// local to the leader.
-    fn clear_stuck_leader<'a>(&'a self, answer: &'a Answer, refusal: &AskError) -> Option<Changing<'a>> {
+    fn clear_stuck_leader<'a>(
+        &'a self,
+        answer: &'a ServerPollResult,
+        refusal: &ServerRequestError,
+    ) -> Option<ServerChangeFuture<'a>> {
         let transfer = async { self.transfer_leadership(answer).await.map(|_| ()) };
-        is_refusal(refusal, "unhealthy cluster").then(|| self.bounded(CHANGE_WITHIN, Box::pin(transfer)))
+        is_refusal(refusal, "unhealthy cluster")
+            .then(|| self.with_timeout(CHANGE_TIMEOUT, Box::pin(transfer)))
     }
 
-    fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> Changing<'a> {
-        self.bounded(CHANGE_WITHIN, Box::pin(self.change_members(change)))
+    fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {
+        self.with_timeout(CHANGE_TIMEOUT, Box::pin(self.change_members(change)))
     }
 }
 
@@ -238,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_learner_is_updated_only_on_versions_with_the_fix() {
+    fn learner_is_updated_only_on_versions_with_the_fix() {
         for version in ["3.5.31", "3.6.12", "3.7.1"] {
             assert!(can_update_learner(version), "{version}");
         }
@@ -251,7 +270,7 @@ mod tests {
     fn leadership_goes_to_the_next_running_voter() {
         let members = r#"[{"id":1},{"id":2},{"id":3,"isLearner":true},{"id":4}]"#;
         let members: Vec<messages::Member> = serde_json::from_str(members).unwrap();
-        let answer = Answer {
+        let answer = ServerPollResult {
             identity: Identity { group: "a".to_owned(), member: "2".to_owned() },
             version: None,
             leader: None,

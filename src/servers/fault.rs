@@ -5,7 +5,7 @@ use std::{fmt, time::Duration};
 /// A failed request to a server, with the address and path that it was sent to.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{place}{path} {fault}")]
-pub struct AskError {
+pub struct ServerRequestError {
     /// The server's address, or the hooks directory.
     pub place: String,
     /// The request path, or the name of the hook program.
@@ -62,7 +62,7 @@ pub enum Fault {
 }
 
 /// Maximum number of characters shown from a server's refusal message.
-const WORDS_SHOWN: usize = 200;
+const MAX_REFUSAL_CHARS: usize = 200;
 
 impl Fault {
     /// Returns true if the failure says nothing about the server's health: something is listening, but the agent cannot
@@ -76,7 +76,7 @@ impl Fault {
 
     /// Creates a refusal from the server's own message, truncated and without control characters.
     pub(super) fn refused(words: &str) -> Self {
-        Self::Refused(words.chars().filter(|char| !char.is_control()).take(WORDS_SHOWN).collect())
+        Self::Refused(words.chars().filter(|char| !char.is_control()).take(MAX_REFUSAL_CHARS).collect())
     }
 
     /// Creates the fault for a response that is malformed or comes from another kind of server.

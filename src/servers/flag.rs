@@ -9,11 +9,11 @@ use super::{
     client::{tls::TlsFiles, url::Url},
     descriptor::Properties,
     driver::Driver,
-    kind::{Facts, Kind},
+    kind::{Kind, ServerKindProperties},
     launch::built_in::BuiltInTemplate,
     registry::with_kinds,
 };
-use crate::{choice::Choice, node::Endpoints, signing::NodeKey};
+use crate::{choice::StringEnum, node::Endpoints, signing::NodeKey};
 
 /// Defines `ServerFlag` and every method that dispatches on the kind of server.
 macro_rules! define_dispatch {
@@ -93,7 +93,7 @@ with_kinds!(define_dispatch);
 
 impl Kind {
     /// Returns the static properties of this kind of server.
-    pub fn facts(self) -> &'static Facts {
+    pub fn facts(self) -> &'static ServerKindProperties {
         &self.properties().facts
     }
 
@@ -103,7 +103,7 @@ impl Kind {
     }
 }
 
-impl Choice for Kind {
+impl StringEnum for Kind {
     const ALL: &'static [Self] = KINDS;
 
     fn word(self) -> &'static str {
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_has_a_kind_and_perhaps_a_url() {
+    fn parses_server_kind_and_optional_url() {
         let flag = |text: &str| text.parse::<ServerFlag>().map(|flag| flag.to_string());
         assert_eq!(flag("etcd").unwrap(), "etcd=http://127.0.0.1:2379");
         assert_eq!(flag("chronik").unwrap(), "chronik=http://127.0.0.1:6092");

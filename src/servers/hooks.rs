@@ -17,24 +17,24 @@ use tokio::process::Command;
 
 use super::{
     driver::{
-        ASK_WITHIN, Answer, Ask, AskError, Changing, DataError, DataPlace, Driver, Fault, Identity,
-        MemberChange, ServerMember,
+        DataError, Driver, Fault, Identity, MemberChange, SERVER_POLL_TIMEOUT, ServerChangeFuture,
+        ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult, ServerRequestError,
     },
     kind::Kind,
     program,
 };
-use crate::{admission, bootstrap::Founding, node::Endpoints};
+use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
 
 const MEMBERS: &str = "members";
 const ADMIT: &str = "admit";
 const REMOVE: &str = "remove";
 /// The membership changes available through hooks. Learners are not supported, because no hook promotes a member.
-const ABILITY: admission::Kind =
-    admission::Kind { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
+const CAPABILITIES: admission::ReconfigCapabilities =
+    admission::ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
 /// Timeout for one hook program. The rest of the poll timeout is reserved for terminating it.
-const PROGRAM_WITHIN: Duration = ASK_WITHIN.saturating_sub(Duration::from_millis(500));
+const HOOK_TIMEOUT: Duration = SERVER_POLL_TIMEOUT.saturating_sub(Duration::from_millis(500));
 /// Maximum size of a hook's output. A list of a hundred members with long names takes a tenth of this.
-const MOST: usize = 256 << 10;
+const MAX_OUTPUT_BYTES: usize = 256 << 10;
 
 /// The driver that runs the hook programs for the local server.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ struct Hooks {
 
 /// The JSON document that each hook receives on standard input.
 #[derive(Debug, Default, Serialize)]
-struct Asked<'a> {
+struct ServerHookInput<'a> {
     endpoints: BTreeMap<&'a str, &'a str>,
     /// For `remove`: the member to remove.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -64,7 +64,7 @@ struct Asked<'a> {
 /// The JSON document that the `members` hook prints on standard output.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Found {
+struct MembersHookOutput {
     /// The cluster id, if the server was configured with it. If empty, the server is assumed to be in the agent's
     /// cluster.
     #[serde(default)]
@@ -77,14 +77,14 @@ struct Found {
     leader: Option<String>,
     #[serde(default)]
     index: Option<u64>,
-    members: Vec<Listed>,
+    members: Vec<MembersHookEntry>,
     #[serde(default)]
     troubles: Vec<String>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Listed {
+struct MembersHookEntry {
     member: String,
     #[serde(default)]
     name: String,
@@ -120,12 +120,12 @@ impl Hooks {
         Self { dir, own: own.clone() }
     }
 
-    async fn members(&self) -> Result<Answer, AskError> {
-        let output = self.run(MEMBERS, Asked::default()).await?;
+    async fn members(&self) -> Result<ServerPollResult, ServerRequestError> {
+        let output = self.run(MEMBERS, ServerHookInput::default()).await?;
         let parsed = text::decode(&output).and_then(|output| Ok(serde_json::from_str(&output)?));
-        let found: Found =
+        let found: MembersHookOutput =
             parsed.map_err(|error| self.fault(MEMBERS, Fault::NotUnderstood(error.to_string())))?;
-        let member = |listed: Listed| ServerMember {
+        let member = |listed: MembersHookEntry| ServerMember {
             member: listed.member,
             name: listed.name,
             addresses: vec![listed.address],
@@ -134,7 +134,7 @@ impl Hooks {
             has_run: None,
             is_up: listed.up,
         };
-        Ok(Answer {
+        Ok(ServerPollResult {
             identity: Identity { group: found.group, member: found.member },
             version: found.version,
             leader: found.leader,
@@ -145,15 +145,19 @@ impl Hooks {
         })
     }
 
-    async fn change_members(&self, change: &MemberChange) -> Result<(), AskError> {
+    async fn change_members(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
         match change {
             MemberChange::Admit { name, address, number, .. } => {
-                let asked =
-                    Asked { name: Some(name), address: Some(address), number: *number, ..Asked::default() };
+                let asked = ServerHookInput {
+                    name: Some(name),
+                    address: Some(address),
+                    number: *number,
+                    ..ServerHookInput::default()
+                };
                 self.run(ADMIT, asked).await.map(|_| ())
             }
             MemberChange::Remove { member, .. } => {
-                let asked = Asked { member: Some(member), ..Asked::default() };
+                let asked = ServerHookInput { member: Some(member), ..ServerHookInput::default() };
                 self.run(REMOVE, asked).await.map(|_| ())
             }
             MemberChange::Promote { .. } | MemberChange::Swap { .. } | MemberChange::Move { .. } => {
@@ -163,16 +167,17 @@ impl Hooks {
         }
     }
 
-    async fn run(&self, program: &str, asked: Asked<'_>) -> Result<Vec<u8>, AskError> {
+    async fn run(&self, program: &str, asked: ServerHookInput<'_>) -> Result<Vec<u8>, ServerRequestError> {
         let endpoints = self.own.iter().map(|(name, address)| (name.as_str(), address.as_str())).collect();
-        let input =
-            serde_json::to_vec(&Asked { endpoints, ..asked }).expect("texts by texts serialise infallibly");
-        let ended = program::run(Command::new(self.dir.join(program)), &input, PROGRAM_WITHIN, MOST).await;
+        let input = serde_json::to_vec(&ServerHookInput { endpoints, ..asked })
+            .expect("texts by texts serialise infallibly");
+        let ended =
+            program::run(Command::new(self.dir.join(program)), &input, HOOK_TIMEOUT, MAX_OUTPUT_BYTES).await;
         ended.map_err(|failure| self.fault(program, failure.into()))
     }
 
-    fn fault(&self, program: &str, fault: Fault) -> AskError {
-        AskError { place: self.place(), path: format!("/{program}"), fault }
+    fn fault(&self, program: &str, fault: Fault) -> ServerRequestError {
+        ServerRequestError { place: self.place(), path: format!("/{program}"), fault }
     }
 }
 
@@ -185,28 +190,28 @@ impl Driver for Hooks {
         self.dir.display().to_string()
     }
 
-    fn look(&self, place: &DataPlace) -> Result<Option<Identity>, DataError> {
+    fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError> {
         let problem = "hooks cannot identify which server the data belongs to".to_owned();
         Err(DataError { path: place.dir.clone(), problem })
     }
 
     /// Returns the id of the initial configuration, and the empty name for servers that do not name their cluster.
-    fn founded_as(&self, founding: &Founding) -> Vec<String> {
-        vec![founding.id().to_string(), String::new()]
+    fn founded_as(&self, initial_config: &InitialConfig) -> Vec<String> {
+        vec![initial_config.id().to_string(), String::new()]
     }
 
-    fn ask(&self) -> Ask<'_> {
+    fn ask(&self) -> ServerPollFuture<'_> {
         Box::pin(self.members())
     }
 
     /// Enables membership changes if the `admit` and `remove` hooks both exist. This is checked on each call, so newly
     /// installed hooks take effect immediately.
-    fn ability(&self) -> Option<admission::Kind> {
+    fn ability(&self) -> Option<admission::ReconfigCapabilities> {
         let is_there = |program: &&str| self.dir.join(program).exists();
-        [ADMIT, REMOVE].iter().all(is_there).then_some(ABILITY)
+        [ADMIT, REMOVE].iter().all(is_there).then_some(CAPABILITIES)
     }
 
-    fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> Changing<'a> {
+    fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {
         Box::pin(self.change_members(change))
     }
 }

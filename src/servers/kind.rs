@@ -29,7 +29,7 @@ pub struct DefaultEndpoint {
 
 /// The names of the server settings that move its log out of the data directory.
 #[derive(Debug, Clone, Copy)]
-pub struct DataWords {
+pub struct LogDirSettings {
     /// The command-line option that sets a separate log directory, written with `_` in place of `-`.
     pub log_dir: &'static str,
     /// The environment variable that sets a separate log directory.
@@ -38,13 +38,13 @@ pub struct DataWords {
 
 /// The static properties of a kind of server, which are known without contacting one.
 #[derive(Debug)]
-pub struct Facts {
+pub struct ServerKindProperties {
     /// The endpoints that the agent advertises for this kind of server. Members identify each other by the first one.
     pub endpoints: &'static [DefaultEndpoint],
     /// The address at which the server is queried if `--server` gives none.
     pub default_url: Option<&'static str>,
     /// The settings that locate the server's data; `None` if that data does not record the server's identity.
-    pub data: Option<DataWords>,
+    pub data: Option<LogDirSettings>,
     /// True if the server's own name is the id that `exec` stores alongside its data.
     pub is_named_by_exec: bool,
     /// True if a server joins the cluster simply by starting, with no explicit membership change. A removed server

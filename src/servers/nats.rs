@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use self::{
     connection::{Connection, Reply},
     handshake::{Dialer, ServerInfo},
-    list::{ClientAddress, Group, JetStream, UNNAMED, member_id, voter},
+    list::{ClientAddress, Group, JetStream, PEER_ID_PREFIX, member_id, voter},
     replication::Inventory,
     user::User,
 };
@@ -30,21 +30,22 @@ use super::{
         url::{Url, address},
     },
     driver::{
-        ASK_WITHIN, Answer, Ask, AskError, CHANGE_WITHIN, Changing, DataError, DataPlace, Driver, Fault,
-        Identity, MemberChange, ServerMember,
+        CHANGE_TIMEOUT, DataError, Driver, Fault, Identity, MemberChange, SERVER_POLL_TIMEOUT,
+        ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
+        ServerRequestError,
     },
     health::{MemberHealth, Replication},
     kind::Kind,
 };
 use crate::{
     admission,
-    bootstrap::{Founding, ServerId},
+    bootstrap::{InitialConfig, ServerId},
     signing::NodeKey,
 };
 
 /// The membership rules of NATS: a new server votes immediately, and can join while another member is down.
-const ABILITY: admission::Kind =
-    admission::Kind { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
+const CAPABILITIES: admission::ReconfigCapabilities =
+    admission::ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
 /// Timeout for the handshake and for each request.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
 /// Time to wait for all servers to answer a broadcast, which takes one round trip.
@@ -73,18 +74,18 @@ struct Nats {
 
 impl Nats {
     fn new(url: Url, tls: TlsFiles, key: Option<&NodeKey>) -> Self {
-        Self { dialer: Dialer::new(url, tls), user: key.map(User::of) }
+        Self { dialer: Dialer::new(url, tls), user: key.map(User::derive_from) }
     }
 
     /// Applies a timeout to `operation`, and adds the server's address to its error.
-    fn run<'a, T>(
+    fn with_timeout<'a, T>(
         &'a self,
         within: Duration,
         operation: impl Future<Output = Result<T, Fault>> + Send + 'a,
-    ) -> BoxFuture<'a, Result<T, AskError>> {
+    ) -> BoxFuture<'a, Result<T, ServerRequestError>> {
         Box::pin(async move {
             let result = timeout(within, operation).await.unwrap_or(Err(Fault::Silent(within)));
-            result.map_err(|fault| AskError { place: self.place(), path: String::new(), fault })
+            result.map_err(|fault| ServerRequestError { place: self.place(), path: String::new(), fault })
         })
     }
 
@@ -93,19 +94,21 @@ impl Nats {
         Connection::log_in(lines, info, self.user.as_ref()).await
     }
 
-    async fn answer(&self) -> Result<Answer, Fault> {
+    async fn read_state(&self) -> Result<ServerPollResult, Fault> {
         let mut server = self.connect().await?;
         let subject = format!("$SYS.REQ.SERVER.{}.JSZ", server.info.server_id);
         let own: Reply<JetStream> = server.request(&subject, &json!({}), REQUEST_TIMEOUT).await?;
-        let Some(own) = own.data.meta_cluster else { return Ok(alone(&server.info, Some(DISABLED))) };
+        let Some(own) = own.data.meta_cluster else {
+            return Ok(local_only_result(&server.info, Some(DISABLED)));
+        };
         let meta = if own.leader.is_empty() { None } else { meta_group(&mut server).await? };
-        let Some(meta) = meta else { return Ok(alone(&server.info, Some(NO_LEADER))) };
+        let Some(meta) = meta else { return Ok(local_only_result(&server.info, Some(NO_LEADER))) };
         let leader = meta.leader.clone();
         let mut members = meta.members();
         if members.iter().all(|member| member.member != server.info.server_name) {
-            return Ok(alone(&server.info, Some(NOT_LISTED)));
+            return Ok(local_only_result(&server.info, Some(NOT_LISTED)));
         }
-        let replies = server.gather(VARZ, &json!({}), &not_down(&members), PING_TIMEOUT).await?;
+        let replies = server.gather(VARZ, &json!({}), &members_not_down(&members), PING_TIMEOUT).await?;
         for member in &mut members {
             match replies.get(&member.member) {
                 Some(ClientAddress { host, port }) => member.addresses.push(address(host, port)),
@@ -114,15 +117,15 @@ impl Nats {
                 None => {}
             }
         }
-        Ok(Answer { leader: Some(leader), members, ..alone(&server.info, None) })
+        Ok(ServerPollResult { leader: Some(leader), members, ..local_only_result(&server.info, None) })
     }
 
-    async fn check_replication(&self, answer: &Answer) -> Result<Replication, Fault> {
+    async fn check_replication(&self, answer: &ServerPollResult) -> Result<Replication, Fault> {
         if answer.leader.is_none() {
             return Err(Fault::Leaderless);
         }
         let mut server = self.connect().await?;
-        let running = not_down(&answer.members);
+        let running = members_not_down(&answer.members);
         let members = answer.members.iter().map(|member| member_id(&member.member)).collect();
         let problem = match inventory(&mut server, &running).await? {
             Err(problem) => Some(problem),
@@ -145,7 +148,7 @@ impl Nats {
             return Err(Fault::refused("the leader is stepping down first; the next leader removes it"));
         }
         let members = meta.members();
-        let running = not_down(&members);
+        let running = members_not_down(&members);
         if running.contains(member) {
             evacuate(&mut server, member, &running).await?;
         }
@@ -199,26 +202,26 @@ async fn evacuate(server: &mut Connection, member: &str, running: &BTreeSet<&str
 
 /// Sends a JetStream API request that changes the meta group.
 async fn command(server: &mut Connection, subject: &str, body: &Value) -> Result<(), Fault> {
-    let reply: Value = server.request(subject, body, CHANGE_WITHIN).await?;
+    let reply: Value = server.request(subject, body, CHANGE_TIMEOUT).await?;
     let unconfirmed = || Fault::not_understood(format!("{subject} reports neither success nor an error"));
     (reply["success"] == true).then_some(()).ok_or_else(unconfirmed)
 }
 
-fn not_down(members: &[ServerMember]) -> BTreeSet<&str> {
+fn members_not_down(members: &[ServerMember]) -> BTreeSet<&str> {
     members.iter().filter(|member| member.is_up != Some(false)).map(|member| member.member.as_str()).collect()
 }
 
 /// Builds a poll result that lists only the local server.
-fn alone(info: &ServerInfo, trouble: Option<&str>) -> Answer {
+fn local_only_result(info: &ServerInfo, problem: Option<&str>) -> ServerPollResult {
     let addresses = vec![address(&info.host, info.port)];
-    Answer {
+    ServerPollResult {
         identity: Identity { group: info.cluster.clone(), member: info.server_name.clone() },
         version: Some(info.version.clone()),
         leader: None,
         index: None,
         list_version: None,
         members: vec![ServerMember { addresses, ..voter(info.server_name.clone(), true) }],
-        troubles: trouble.into_iter().map(str::to_owned).collect(),
+        troubles: problem.into_iter().map(str::to_owned).collect(),
     }
 }
 
@@ -231,18 +234,18 @@ impl Driver for Nats {
         self.dialer.url.to_string()
     }
 
-    fn look(&self, place: &DataPlace) -> Result<Option<Identity>, DataError> {
+    fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError> {
         let problem = "NATS data files do not identify their server".to_owned();
         Err(DataError { path: place.dir.clone(), problem })
     }
 
     /// Returns the id of the initial configuration, which is used as the cluster name in the NATS configuration.
-    fn founded_as(&self, founding: &Founding) -> Vec<String> {
-        vec![founding.id().to_string()]
+    fn founded_as(&self, initial_config: &InitialConfig) -> Vec<String> {
+        vec![initial_config.id().to_string()]
     }
 
-    fn ask(&self) -> Ask<'_> {
-        self.run(ASK_WITHIN, self.answer())
+    fn ask(&self) -> ServerPollFuture<'_> {
+        self.with_timeout(SERVER_POLL_TIMEOUT, self.read_state())
     }
 
     fn user(&self) -> Option<String> {
@@ -251,36 +254,39 @@ impl Driver for Nats {
 
     /// Replaces peer ids with server names. A restarted leader knows only the peer id of a member that it has not heard
     /// from since.
-    fn recognise(&self, answer: &mut Answer, known: &mut dyn Iterator<Item = &ServerId>) {
-        let unnamed = |member: &&mut ServerMember| member.member.starts_with(UNNAMED);
+    fn recognise(&self, answer: &mut ServerPollResult, known: &mut dyn Iterator<Item = &ServerId>) {
+        let unnamed = |member: &&mut ServerMember| member.member.starts_with(PEER_ID_PREFIX);
         let mut unnamed: Vec<_> = answer.members.iter_mut().filter(unnamed).collect();
         if unnamed.is_empty() {
             return;
         }
         for name in known.map(ServerId::to_string) {
-            let id = format!("{UNNAMED}{}", member_id(&name));
+            let id = format!("{PEER_ID_PREFIX}{}", member_id(&name));
             if let Some(member) = unnamed.iter_mut().find(|member| member.member == id) {
                 (member.member, member.name) = (name.clone(), name);
             }
         }
     }
 
-    fn ability(&self) -> Option<admission::Kind> {
-        Some(ABILITY)
+    fn ability(&self) -> Option<admission::ReconfigCapabilities> {
+        Some(CAPABILITIES)
     }
 
-    fn probe<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, MemberHealth> {
+    fn probe<'a>(&'a self, answer: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
         let problem = "it sent a recent heartbeat but did not answer a status request";
         let unknown = answer.members.iter().filter(|member| member.is_up.is_none());
         let unknown = unknown.map(|member| (member.member.clone(), problem.to_owned())).collect();
         Box::pin(async move { MemberHealth { up: self.sight(answer).await, unknown } })
     }
 
-    fn replication<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, Result<Replication, AskError>> {
-        self.run(ASK_WITHIN, self.check_replication(answer))
+    fn replication<'a>(
+        &'a self,
+        answer: &'a ServerPollResult,
+    ) -> BoxFuture<'a, Result<Replication, ServerRequestError>> {
+        self.with_timeout(SERVER_POLL_TIMEOUT, self.check_replication(answer))
     }
 
-    fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> Changing<'a> {
-        self.run(CHANGE_WITHIN, async move { self.remove(change.removed()?.0).await })
+    fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {
+        self.with_timeout(CHANGE_TIMEOUT, async move { self.remove(change.as_removal()?.0).await })
     }
 }

@@ -18,7 +18,7 @@ use super::driver::Fault;
 /// Number of bytes kept from the end of the program's standard error, of which only the last line is shown.
 const STDERR_TAIL: usize = 4 << 10;
 /// Maximum number of characters shown from the last line of standard error.
-const WORDS_SHOWN: usize = 200;
+const MAX_ERROR_CHARS: usize = 200;
 /// Interval between checks for the exit of a program that has closed its output, which it normally does by exiting.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -27,7 +27,7 @@ const INCONCLUSIVE_CODES: [i32; 3] = [77, 126, 127];
 
 /// The reason why a program failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
+pub(crate) enum SubprocessError {
     /// The program timed out.
     #[error("it timed out after {} s, and was killed", .0.as_secs())]
     Late(Duration),
@@ -42,23 +42,23 @@ pub(crate) enum Failure {
     Failed(String),
 }
 
-impl From<Failure> for Fault {
-    fn from(failure: Failure) -> Self {
+impl From<SubprocessError> for Fault {
+    fn from(failure: SubprocessError) -> Self {
         match failure {
-            Failure::Late(within) => Self::Silent(within),
-            Failure::TooLong(most) => Self::TooLong(most),
-            Failure::Inconclusive(why) => Self::NotUnderstood(why),
-            Failure::Failed(why) => Self::Program(why),
+            SubprocessError::Late(within) => Self::Silent(within),
+            SubprocessError::TooLong(max) => Self::TooLong(max),
+            SubprocessError::Inconclusive(why) => Self::NotUnderstood(why),
+            SubprocessError::Failed(why) => Self::Program(why),
         }
     }
 }
 
 /// A child process that leads its own process group. The group is killed when the child exits, or on drop.
-struct Group {
+struct SubprocessGroup {
     child: Child,
 }
 
-impl Group {
+impl SubprocessGroup {
     /// Returns the group's id, or `None` once the child is reaped, because the id may then belong to another process.
     fn id(&self) -> Option<Pid> {
         Pid::from_raw(i32::try_from(self.child.id()?).ok()?)
@@ -90,20 +90,20 @@ impl Group {
     }
 }
 
-impl Drop for Group {
+impl Drop for SubprocessGroup {
     fn drop(&mut self) {
         self.kill();
     }
 }
 
-/// Runs a program with `input` on standard input, and returns its output, which may be at most `most` bytes. Kills the
+/// Runs a program with `input` on standard input, and returns its output, which may be at most `max` bytes. Kills the
 /// program if it does not finish within `within`.
 pub(crate) async fn run(
     mut command: Command,
     input: &[u8],
     within: Duration,
-    most: usize,
-) -> Result<Vec<u8>, Failure> {
+    max: usize,
+) -> Result<Vec<u8>, SubprocessError> {
     let child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -111,13 +111,17 @@ pub(crate) async fn run(
         .process_group(0)
         .kill_on_drop(true)
         .spawn()
-        .map_err(|error| Failure::Inconclusive(error.to_string()))?;
-    let mut group = Group { child };
-    let ended = tokio::time::timeout(within, end_of(&mut group, input, most)).await;
-    ended.map_err(|_| Failure::Late(within))?
+        .map_err(|error| SubprocessError::Inconclusive(error.to_string()))?;
+    let mut group = SubprocessGroup { child };
+    let ended = tokio::time::timeout(within, run_to_completion(&mut group, input, max)).await;
+    ended.map_err(|_| SubprocessError::Late(within))?
 }
 
-async fn end_of(group: &mut Group, input: &[u8], most: usize) -> Result<Vec<u8>, Failure> {
+async fn run_to_completion(
+    group: &mut SubprocessGroup,
+    input: &[u8],
+    max: usize,
+) -> Result<Vec<u8>, SubprocessError> {
     let Child { stdin, stdout, stderr, .. } = &mut group.child;
     let write_input = async {
         if let Some(mut stdin) = stdin.take() {
@@ -127,29 +131,29 @@ async fn end_of(group: &mut Group, input: &[u8], most: usize) -> Result<Vec<u8>,
         Ok(())
     };
     // Serve all three pipes at once, because the program may fill an output pipe before it has read its input.
-    let ((), output, words) = tokio::try_join!(write_input, all_of(stdout.take(), most), async {
+    let ((), output, words) = tokio::try_join!(write_input, read_limited(stdout.take(), max), async {
         Ok(read_tail(stderr.take()).await)
     })?;
-    let status = group.wait().await.map_err(|error| Failure::Failed(error.to_string()))?;
+    let status = group.wait().await.map_err(|error| SubprocessError::Failed(error.to_string()))?;
     if status.success() {
         return Ok(output);
     }
     let words = String::from_utf8_lossy(&words);
     let last = words.lines().last().unwrap_or_default().chars().filter(|char| !char.is_control());
-    let last: String = last.take(WORDS_SHOWN).collect();
+    let last: String = last.take(MAX_ERROR_CHARS).collect();
     let why = if last.is_empty() { status.to_string() } else { format!("{status}: {last}") };
     let is_inconclusive = status.code().is_some_and(|code| INCONCLUSIVE_CODES.contains(&code));
-    Err(if is_inconclusive { Failure::Inconclusive(why) } else { Failure::Failed(why) })
+    Err(if is_inconclusive { SubprocessError::Inconclusive(why) } else { SubprocessError::Failed(why) })
 }
 
-/// Reads a pipe to its end. Fails if it yields more than `most` bytes.
-async fn all_of(pipe: Option<impl AsyncRead + Unpin>, most: usize) -> Result<Vec<u8>, Failure> {
+/// Reads a pipe to its end. Fails if it yields more than `max` bytes.
+async fn read_limited(pipe: Option<impl AsyncRead + Unpin>, max: usize) -> Result<Vec<u8>, SubprocessError> {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe {
         // On a read error, keep the bytes read so far.
-        pipe.take(most as u64 + 1).read_to_end(&mut bytes).await.ok();
+        pipe.take(max as u64 + 1).read_to_end(&mut bytes).await.ok();
     }
-    if bytes.len() > most { Err(Failure::TooLong(most)) } else { Ok(bytes) }
+    if bytes.len() > max { Err(SubprocessError::TooLong(max)) } else { Ok(bytes) }
 }
 
 /// Reads a pipe to its end, and returns its last [`STDERR_TAIL`] bytes.
@@ -194,7 +198,7 @@ mod tests {
     #[tokio::test]
     async fn endless_stderr_ends_in_a_timeout() {
         let result = run(shell("yes >&2"), b"", Duration::from_millis(200), 100).await;
-        assert!(matches!(result, Err(Failure::Late(_))), "{result:?}");
+        assert!(matches!(result, Err(SubprocessError::Late(_))), "{result:?}");
     }
 
     #[tokio::test]
@@ -220,7 +224,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_group_id_is_used_only_while_it_is_reserved() {
-        let mut group = Group { child: shell("exit 7").process_group(0).spawn().unwrap() };
+        let mut group = SubprocessGroup { child: shell("exit 7").process_group(0).spawn().unwrap() };
         group.exited().await.unwrap();
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", group.id().unwrap())).unwrap();
         assert!(stat.contains(") Z "), "the child is not a zombie: {stat}");

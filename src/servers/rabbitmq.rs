@@ -21,18 +21,19 @@ use super::{
         url::{Url, address},
     },
     driver::{
-        ASK_WITHIN, Answer, Ask, AskError, CHANGE_WITHIN, Changing, DataError, DataPlace, Driver, Fault,
-        Identity, Lack, MemberChange, SIGHT_WITHIN, ServerMember,
+        CHANGE_TIMEOUT, DataError, Driver, Fault, Identity, MemberChange, PROBE_TIMEOUT, SERVER_POLL_TIMEOUT,
+        ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
+        ServerRequestError, StartBlockerFuture,
     },
     health::{MemberHealth, Replication},
     kind::Kind,
     secret,
 };
-use crate::{admission, bootstrap::Founding, node::Endpoints};
+use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
 
 /// A joining node counts towards the majority immediately, and can join while other members are down.
-const ABILITY: admission::Kind =
-    admission::Kind { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
+const CAPABILITIES: admission::ReconfigCapabilities =
+    admission::ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
 
 /// The local RabbitMQ node.
 #[derive(Debug)]
@@ -62,23 +63,23 @@ impl RabbitMq {
         Node::connect(&Url { host, port, ..self.url }, &self.tls, &self.cookie()?).await
     }
 
-    async fn answer(&self) -> Result<Answer, Fault> {
+    async fn read_state(&self) -> Result<ServerPollResult, Fault> {
         let mut node = self.connect().await?;
         let status = Status::read(&mut node).await?;
         let me = node.name;
-        let trouble = status.trouble(&me);
-        let leader = status.leader().filter(|_| trouble.is_none()).cloned();
+        let problem = status.problem(&me);
+        let leader = status.leader().filter(|_| problem.is_none()).cloned();
         let names = if status.members.contains(&me) { status.members } else { [me.clone()].into() };
         let members =
             names.iter().map(|name| self.member(name, status.running.contains(name) || *name == me));
-        Ok(Answer {
+        Ok(ServerPollResult {
             members: members.collect(),
             identity: Identity { group: String::new(), member: me },
             version: Some(status.version).filter(|version| !version.is_empty()),
             leader,
             index: None,
             list_version: None,
-            troubles: trouble.map(str::to_owned).into_iter().collect(),
+            troubles: problem.map(str::to_owned).into_iter().collect(),
         })
     }
 
@@ -106,7 +107,7 @@ impl RabbitMq {
         }
         let results = join_all(others.iter().map(|address| {
             let status = async move { Status::read(&mut self.connect_to_peer(address).await?).await };
-            request((*address).to_owned(), SIGHT_WITHIN, status)
+            request((*address).to_owned(), PROBE_TIMEOUT, status)
         }))
         .await;
         let running = results.iter().flatten().filter(|status| !status.running.is_empty());
@@ -129,7 +130,7 @@ impl RabbitMq {
         }
     }
 
-    async fn inventory(&self, answer: &Answer) -> Result<(Node, Inventory), Fault> {
+    async fn inventory(&self, answer: &ServerPollResult) -> Result<(Node, Inventory), Fault> {
         answer.leader.as_ref().ok_or(Fault::Leaderless)?;
         let mut node = self.connect().await?;
         let members = answer.members.iter().map(|member| member.member.clone()).collect();
@@ -164,13 +165,16 @@ impl RabbitMq {
     }
 
     /// Waits a bounded time for a change. The node finishes the current plan even if the wait ends first.
-    async fn await_change(&self, change: impl Future<Output = Result<(), Fault>>) -> Result<(), AskError> {
+    async fn await_change(
+        &self,
+        change: impl Future<Output = Result<(), Fault>>,
+    ) -> Result<(), ServerRequestError> {
         let unfinished = |_| Err(Fault::Refused("the change is still in progress".to_owned()));
-        timeout(CHANGE_WITHIN, change).await.unwrap_or_else(unfinished).map_err(|fault| self.error(fault))
+        timeout(CHANGE_TIMEOUT, change).await.unwrap_or_else(unfinished).map_err(|fault| self.error(fault))
     }
 
-    fn error(&self, fault: Fault) -> AskError {
-        AskError { place: self.place(), path: String::new(), fault }
+    fn error(&self, fault: Fault) -> ServerRequestError {
+        ServerRequestError { place: self.place(), path: String::new(), fault }
     }
 }
 
@@ -184,9 +188,9 @@ async fn request<T>(
     place: String,
     limit: Duration,
     response: impl Future<Output = Result<T, Fault>>,
-) -> Result<T, AskError> {
+) -> Result<T, ServerRequestError> {
     let result = timeout(limit, response).await.unwrap_or(Err(Fault::Silent(limit)));
-    result.map_err(|fault| AskError { place, path: String::new(), fault })
+    result.map_err(|fault| ServerRequestError { place, path: String::new(), fault })
 }
 
 impl Driver for RabbitMq {
@@ -198,43 +202,43 @@ impl Driver for RabbitMq {
         if self.url.is_secure { self.url.to_string() } else { self.url.authority() }
     }
 
-    fn look(&self, place: &DataPlace) -> Result<Option<Identity>, DataError> {
+    fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError> {
         let problem = "RabbitMQ's data files do not identify their cluster".to_owned();
         Err(DataError { path: place.dir.clone(), problem })
     }
 
     /// Returns a single empty name. A node learns the cluster name only after joining, so the name is not part of its
     /// identity.
-    fn founded_as(&self, _: &Founding) -> Vec<String> {
+    fn founded_as(&self, _: &InitialConfig) -> Vec<String> {
         vec![String::new()]
     }
 
-    fn values(&self) -> Result<Vec<(&'static str, String)>, AskError> {
+    fn values(&self) -> Result<Vec<(&'static str, String)>, ServerRequestError> {
         Ok(vec![("cookie", self.cookie().map_err(|fault| self.error(fault))?)])
     }
 
-    fn lacks<'a>(&'a self, others: &'a [Endpoints], now_ms: u64) -> Lack<'a> {
+    fn lacks<'a>(&'a self, others: &'a [Endpoints], now_ms: u64) -> StartBlockerFuture<'a> {
         Box::pin(self.start_blocker(others, now_ms))
     }
 
-    fn ask(&self) -> Ask<'_> {
-        Box::pin(request(self.place(), ASK_WITHIN, self.answer()))
+    fn ask(&self) -> ServerPollFuture<'_> {
+        Box::pin(request(self.place(), SERVER_POLL_TIMEOUT, self.read_state()))
     }
 
-    fn ability(&self) -> Option<admission::Kind> {
-        Some(ABILITY)
+    fn ability(&self) -> Option<admission::ReconfigCapabilities> {
+        Some(CAPABILITIES)
     }
 
     /// Classifies the members as up, down or unknown. RabbitMQ reports a peer with a different cookie or TLS setting as
     /// not running, so those peers are checked directly.
-    fn probe<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, MemberHealth> {
+    fn probe<'a>(&'a self, answer: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
         Box::pin(async {
             let up = self.sight(answer).await;
             let absent = answer.members.iter().filter(|member| !up.contains(&member.member));
             let checks = absent.map(|member| async {
                 let address = member.addresses.first()?;
                 let error =
-                    request(address.clone(), SIGHT_WITHIN, self.connect_to_peer(address)).await.err()?;
+                    request(address.clone(), PROBE_TIMEOUT, self.connect_to_peer(address)).await.err()?;
                 error.fault.is_inconclusive().then(|| (member.member.clone(), error.to_string()))
             });
             let unknown = join_all(checks).await.into_iter().flatten().collect();
@@ -242,21 +246,24 @@ impl Driver for RabbitMq {
         })
     }
 
-    fn replication<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, Result<Replication, AskError>> {
-        Box::pin(request(self.place(), ASK_WITHIN, async {
+    fn replication<'a>(
+        &'a self,
+        answer: &'a ServerPollResult,
+    ) -> BoxFuture<'a, Result<Replication, ServerRequestError>> {
+        Box::pin(request(self.place(), SERVER_POLL_TIMEOUT, async {
             Ok(self.inventory(answer).await?.1.replication())
         }))
     }
 
-    fn restore_replicas<'a>(&'a self, _: &'a Answer) -> Changing<'a> {
+    fn restore_replicas<'a>(&'a self, _: &'a ServerPollResult) -> ServerChangeFuture<'a> {
         Box::pin(self.await_change(async {
             // An outdated member list would make the replicas of a new node look like leftovers.
-            let (mut node, inventory) = self.inventory(&self.answer().await?).await?;
+            let (mut node, inventory) = self.inventory(&self.read_state().await?).await?;
             execute(&mut node, &plan::restore(&inventory)).await
         }))
     }
 
-    fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> Changing<'a> {
-        Box::pin(self.await_change(async { self.remove(change.removed()?.0).await }))
+    fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {
+        Box::pin(self.await_change(async { self.remove(change.as_removal()?.0).await }))
     }
 }

@@ -14,75 +14,77 @@ use std::{collections::BTreeSet, time::Duration};
 use futures_util::future::{BoxFuture, join_all};
 
 use self::{
-    handover::Handover,
-    list::{Info, Monitor, Role, split},
-    port::{Login, Port},
+    handover::PlannedRedisFailover,
+    list::{Info, Role, SentinelView, split},
+    port::{Login, RedisClient},
 };
 use super::{
     client::{tls::TlsFiles, url::Url},
     driver::{
-        ASK_WITHIN, Answer, Ask, AskError, CHANGE_WITHIN, Changing, DataError, DataPlace, Driver, Fault,
-        Identity, MemberChange, ServerMember, Sight,
+        CHANGE_TIMEOUT, DataError, Driver, Fault, Identity, MemberChange, SERVER_POLL_TIMEOUT,
+        ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
+        ServerRequestError, UpMembersFuture,
     },
     health::{MemberHealth, Replication},
     kind::{DefaultEndpoint, Kind},
 };
-use crate::{admission, bootstrap::Founding, node::Endpoints};
+use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
 
 const SERVER: DefaultEndpoint = DefaultEndpoint { names: &["redis"], port: 6379 };
 const SENTINEL: DefaultEndpoint = DefaultEndpoint { names: &["redis-sentinel"], port: 26379 };
 
 /// There are no learners: the Sentinel of a joining server votes as soon as it starts.
-const ABILITY: admission::Kind =
-    admission::Kind { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
+const CAPABILITIES: admission::ReconfigCapabilities =
+    admission::ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
 const NOT_MONITORING: &str = "the local Sentinel must monitor exactly one master; restart it with sentinel/sentinel.conf from the data directory";
 
 /// The local server and its Sentinel.
 #[derive(Debug)]
 struct Redis {
-    server: Port,
+    server: RedisClient,
     /// The server's announced address and its Sentinel; `None` if the driver is used only for templates.
-    own: Option<(String, Port)>,
-    handover: Handover,
+    own: Option<(String, RedisClient)>,
+    failover: PlannedRedisFailover,
 }
 
 impl Redis {
     /// Creates a driver for the server at `url`, whose agent announces `own`.
     fn new(url: Url, tls: TlsFiles, own: &Endpoints) -> Self {
-        let server = Port { url, tls };
-        let sentinel = SENTINEL.of(own).and_then(|(_, address)| server.elsewhere(address).ok());
+        let server = RedisClient { url, tls };
+        let sentinel = SENTINEL.of(own).and_then(|(_, address)| server.for_address(address).ok());
         let address = SERVER.of(own).map(|(_, address)| address.to_owned());
-        Self { server, own: address.zip(sentinel), handover: Handover::default() }
+        Self { server, own: address.zip(sentinel), failover: PlannedRedisFailover::default() }
     }
 
-    fn own(&self) -> Result<&(String, Port), AskError> {
+    fn own(&self) -> Result<&(String, RedisClient), ServerRequestError> {
         let problem = "the agent does not announce the endpoints `redis` and `redis-sentinel`";
         self.own.as_ref().ok_or_else(|| self.server.fault(Fault::not_understood(problem)))
     }
 
-    async fn monitor(&self) -> Result<Monitor, AskError> {
+    async fn sentinel_view(&self) -> Result<SentinelView, ServerRequestError> {
         let (_, sentinel) = self.own()?;
-        sentinel.monitor().await?.ok_or_else(|| sentinel.fault(Fault::refused(NOT_MONITORING)))
+        sentinel.sentinel_view().await?.ok_or_else(|| sentinel.fault(Fault::refused(NOT_MONITORING)))
     }
 
-    async fn info_at(&self, address: &str) -> Result<Info, AskError> {
-        self.server.elsewhere(address)?.info().await
+    async fn info_at(&self, address: &str) -> Result<Info, ServerRequestError> {
+        self.server.for_address(address)?.info().await
     }
 
-    async fn answer(&self) -> Result<Answer, AskError> {
+    async fn read_state(&self) -> Result<ServerPollResult, ServerRequestError> {
         let (me, sentinel) = self.own()?;
-        let (local, monitor) = tokio::join!(self.server.info(), sentinel.monitor());
+        let (local, monitor) = tokio::join!(self.server.info(), sentinel.sentinel_view());
         let local = local?;
-        let answer = |leader: Option<String>, members: Vec<ServerMember>, trouble: Option<&str>| Answer {
-            identity: Identity { group: String::new(), member: me.clone() },
-            version: Some(local.version.clone()),
-            leader,
-            index: None,
-            list_version: None,
-            members,
-            troubles: trouble.map(str::to_owned).into_iter().collect(),
-        };
-        let alone = |trouble: &str| Ok(answer(None, vec![member(me, true)], Some(trouble)));
+        let answer =
+            |leader: Option<String>, members: Vec<ServerMember>, problem: Option<&str>| ServerPollResult {
+                identity: Identity { group: String::new(), member: me.clone() },
+                version: Some(local.version.clone()),
+                leader,
+                index: None,
+                list_version: None,
+                members,
+                troubles: problem.map(str::to_owned).into_iter().collect(),
+            };
+        let alone = |problem: &str| Ok(answer(None, vec![member(me, true)], Some(problem)));
         let monitor = match monitor {
             Ok(Some(monitor)) => monitor,
             Ok(None) => return alone(NOT_MONITORING),
@@ -90,9 +92,9 @@ impl Redis {
             Err(error) => return alone(&format!("the local Sentinel at {error}")),
         };
         let address = &monitor.master.address;
-        if self.handover.is_pending() && address == me && !monitor.master.is_failing_over {
+        if self.failover.is_pending() && address == me && !monitor.master.is_failing_over {
             // Sentinel has aborted the failover.
-            self.handover.unpause(&self.server).await?;
+            self.failover.unpause(&self.server).await?;
         }
         let master = self.agreed_master(me, &local, address).await?;
         let up: BTreeSet<&String> =
@@ -106,22 +108,27 @@ impl Redis {
         }
         let members = all.into_iter().map(|it| member(it, it == me || up.contains(it))).collect();
         let writable = master.as_ref().filter(|info| info.role == Role::Master { accepts_writes: true });
-        let trouble = "no master accepts writes; start a majority of the servers, each with its Sentinel";
+        let problem = "no master accepts writes; start a majority of the servers, each with its Sentinel";
         // Naming a leader makes the member list authoritative. A replica that died before Sentinel discovered it would drop out of
         // that list without being replaced.
         let is_settled =
             writable.is_some_and(|info| monitor.knows_replicas_of(info)) && !monitor.master.is_failing_over;
-        Ok(answer(is_settled.then(|| address.clone()), members, writable.is_none().then_some(trouble)))
+        Ok(answer(is_settled.then(|| address.clone()), members, writable.is_none().then_some(problem)))
     }
 
     /// Returns the state of the master that Sentinel has `elected`, if it is up and the local server agrees with Sentinel.
     /// Resolves the two disagreements that Sentinel cannot.
-    async fn agreed_master(&self, me: &str, local: &Info, elected: &str) -> Result<Option<Info>, AskError> {
+    async fn agreed_master(
+        &self,
+        me: &str,
+        local: &Info,
+        elected: &str,
+    ) -> Result<Option<Info>, ServerRequestError> {
         if elected == me {
             return Ok(local.is_master().then(|| local.clone()));
         }
-        if self.handover.is_pending() {
-            return self.handover.finish(&self.server, split(elected)).await.map(|()| None);
+        if self.failover.is_pending() {
+            return self.failover.finish(&self.server, split(elected)).await.map(|()| None);
         }
         let Role::Replica { master, is_linked } = &local.role else { return Ok(None) };
         if master == elected {
@@ -138,8 +145,8 @@ impl Redis {
                 && new.is_ok_and(|info| info.is_master())
             {
                 let (host, port) = split(elected);
-                self.server.ask(&["REPLICAOF", host, port]).await?;
-                self.server.ask(&["CONFIG", "REWRITE"]).await?;
+                self.server.run_command(&["REPLICAOF", host, port]).await?;
+                self.server.run_command(&["CONFIG", "REWRITE"]).await?;
             }
         }
         Ok(None)
@@ -147,30 +154,30 @@ impl Redis {
 
     /// Promotes the local server and makes its Sentinel forget all others. The failover raises the configuration epoch above that
     /// of any Sentinel that returns.
-    async fn recover(&self) -> Result<(), AskError> {
+    async fn recover(&self) -> Result<(), ServerRequestError> {
         let (_, sentinel) = self.own()?;
-        let name = self.monitor().await?.master.name;
+        let name = self.sentinel_view().await?.master.name;
         if !self.server.info().await?.is_master() {
             // The reconciler calls again after the promotion.
             return handover::request_failover(sentinel, &name).await;
         }
-        self.server.ask(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await?;
-        self.server.ask(&["CONFIG", "REWRITE"]).await?;
-        sentinel.ask(&["SENTINEL", "SET", &name, "quorum", "1"]).await?;
-        sentinel.ask(&["SENTINEL", "RESET", &name]).await.map(drop)
+        self.server.run_command(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await?;
+        self.server.run_command(&["CONFIG", "REWRITE"]).await?;
+        sentinel.run_command(&["SENTINEL", "SET", &name, "quorum", "1"]).await?;
+        sentinel.run_command(&["SENTINEL", "RESET", &name]).await.map(drop)
     }
 
-    async fn remove(&self, change: &MemberChange) -> Result<(), AskError> {
+    async fn remove(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
         let refused = |problem: &str| Err(self.server.fault(Fault::refused(problem)));
-        let (member, gone) = change.removed().map_err(|fault| self.server.fault(fault))?;
+        let (member, gone) = change.as_removal().map_err(|fault| self.server.fault(fault))?;
         let (me, sentinel) = self.own()?;
-        let monitor = self.monitor().await?;
+        let monitor = self.sentinel_view().await?;
         if monitor.master.address != *me || monitor.master.is_failing_over {
             return refused("a failover is in progress");
         }
         removal::check_others(&self.server, &monitor, member, gone).await?;
         if member == me {
-            self.handover.run(&self.server, sentinel, &monitor).await?;
+            self.failover.run(&self.server, sentinel, &monitor).await?;
             return refused("the master role was transferred; the new master's agent removes this member");
         }
         removal::remove((&self.server, sentinel), &monitor, member, gone).await
@@ -179,8 +186,8 @@ impl Redis {
     fn with_timeout<'a, T: 'a>(
         &'a self,
         limit: Duration,
-        work: BoxFuture<'a, Result<T, AskError>>,
-    ) -> BoxFuture<'a, Result<T, AskError>> {
+        work: BoxFuture<'a, Result<T, ServerRequestError>>,
+    ) -> BoxFuture<'a, Result<T, ServerRequestError>> {
         Box::pin(async move {
             tokio::time::timeout(limit, work).await.map_err(|_| self.server.fault(Fault::Silent(limit)))?
         })
@@ -210,39 +217,39 @@ impl Driver for Redis {
         self.server.url.to_string()
     }
 
-    fn look(&self, place: &DataPlace) -> Result<Option<Identity>, DataError> {
+    fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError> {
         let problem = "Redis data files do not identify their server".to_owned();
         Err(DataError { path: place.dir.clone(), problem })
     }
 
     /// Returns a single empty name, because Redis has no cluster id.
-    fn founded_as(&self, _: &Founding) -> Vec<String> {
+    fn founded_as(&self, _: &InitialConfig) -> Vec<String> {
         vec![String::new()]
     }
 
-    fn values(&self) -> Result<Vec<(&'static str, String)>, AskError> {
+    fn values(&self) -> Result<Vec<(&'static str, String)>, ServerRequestError> {
         let login = self.server.login().map_err(|fault| self.server.fault(fault))?;
         let Some(Login { user, password }) = login else { return Ok(Vec::new()) };
         Ok(user.map(|user| ("acl_user", user)).into_iter().chain([("password", password)]).collect())
     }
 
-    fn ask(&self) -> Ask<'_> {
-        self.with_timeout(ASK_WITHIN, Box::pin(self.answer()))
+    fn ask(&self) -> ServerPollFuture<'_> {
+        self.with_timeout(SERVER_POLL_TIMEOUT, Box::pin(self.read_state()))
     }
 
-    fn ability(&self) -> Option<admission::Kind> {
-        Some(ABILITY)
+    fn ability(&self) -> Option<admission::ReconfigCapabilities> {
+        Some(CAPABILITIES)
     }
 
-    fn go_alone(&self) -> Changing<'_> {
-        self.with_timeout(CHANGE_WITHIN, Box::pin(self.recover()))
+    fn go_alone(&self) -> ServerChangeFuture<'_> {
+        self.with_timeout(CHANGE_TIMEOUT, Box::pin(self.recover()))
     }
 
-    fn sight<'a>(&'a self, answer: &'a Answer) -> Sight<'a> {
+    fn sight<'a>(&'a self, answer: &'a ServerPollResult) -> UpMembersFuture<'a> {
         Box::pin(async { self.probe(answer).await.up })
     }
 
-    fn probe<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, MemberHealth> {
+    fn probe<'a>(&'a self, answer: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
         let checks = join_all(answer.members.iter().map(|member| async move {
             match member.is_up {
                 Some(is_up) => Ok(is_up),
@@ -266,12 +273,15 @@ impl Driver for Redis {
         })
     }
 
-    fn replication<'a>(&'a self, _: &'a Answer) -> BoxFuture<'a, Result<Replication, AskError>> {
-        let check = async { replication::check(&self.server, &self.monitor().await?).await };
-        self.with_timeout(ASK_WITHIN, Box::pin(check))
+    fn replication<'a>(
+        &'a self,
+        _: &'a ServerPollResult,
+    ) -> BoxFuture<'a, Result<Replication, ServerRequestError>> {
+        let check = async { replication::check(&self.server, &self.sentinel_view().await?).await };
+        self.with_timeout(SERVER_POLL_TIMEOUT, Box::pin(check))
     }
 
-    fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> Changing<'a> {
-        self.with_timeout(CHANGE_WITHIN, Box::pin(self.remove(change)))
+    fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {
+        self.with_timeout(CHANGE_TIMEOUT, Box::pin(self.remove(change)))
     }
 }

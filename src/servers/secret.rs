@@ -5,7 +5,7 @@ use std::path::Path;
 use chronik_providers::text;
 
 use super::driver::Fault;
-use crate::private_file::{self, MOUNTED, Owner};
+use crate::private_file::{self, AllowedOwner, KUBERNETES_MODE_HINT};
 
 /// Maximum length of a credential in bytes. Earlier versions truncate to it, so a longer one would give a mixed cluster two passwords.
 const MAX_LENGTH: usize = 512;
@@ -22,15 +22,16 @@ pub(super) fn read(path: &Path) -> Result<String, Fault> {
 /// Reads a credential that may have several lines, without surrounding whitespace.
 pub(super) fn read_lines(path: &Path) -> Result<String, Fault> {
     let fault = |problem: &dyn std::fmt::Display| Fault::Secret(format!("{}: {problem}", path.display()));
-    let bytes = private_file::read(path, Owner::OursOrRoot).map_err(|refused| match refused {
-        private_file::Fault::Io(error) => fault(&error),
-        private_file::Fault::Open { mode } => {
-            fault(&format!("others can read or change it (mode {mode:04o}): chmod 640 or 600; {MOUNTED}"))
-        }
-        private_file::Fault::Foreign { owner, user } => {
-            fault(&format!("it belongs to user {owner}: chown it to {user}"))
-        }
-    })?;
+    let bytes =
+        private_file::read(path, AllowedOwner::CurrentUserOrRoot).map_err(|refused| match refused {
+            private_file::PrivateFileError::Io(error) => fault(&error),
+            private_file::PrivateFileError::TooPermissive { mode } => fault(&format!(
+                "others can read or change it (mode {mode:04o}): chmod 640 or 600; {KUBERNETES_MODE_HINT}"
+            )),
+            private_file::PrivateFileError::WrongOwner { owner, user } => {
+                fault(&format!("it belongs to user {owner}: chown it to {user}"))
+            }
+        })?;
     match text::decode(&bytes).map_err(|error| fault(&error))?.trim() {
         "" => Err(fault(&"it is empty")),
         secret if secret.len() > MAX_LENGTH => Err(fault(&format!(
@@ -48,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_read_whole_and_unchanged_or_rejected() {
+    fn password_is_read_unchanged_or_rejected() {
         let path = std::env::temp_dir().join(format!("chronik-agent-password-{}", std::process::id()));
         let read_back = |content: &[u8]| {
             fs::write(&path, content).unwrap();

@@ -4,7 +4,7 @@ use crate::node::{NodeId, NodeName};
 
 /// The state of the local server at its latest poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen {
+pub struct PolledServerStatus {
     /// A change counter, incremented whenever any field other than `applied` changes.
     pub index: u64,
     /// The value of `--server`, as `KIND=URL`.
@@ -25,9 +25,9 @@ pub struct Seen {
     /// The log index that the server has applied.
     pub applied: Option<u64>,
     /// The members in the server's cluster configuration, if the agents manage its membership.
-    pub members: Vec<SeenMember>,
+    pub members: Vec<PolledMemberStatus>,
     /// The agents whose servers are waiting to be added, promoted or removed. Only the leader's agent knows this.
-    pub waits: Vec<SeenWait>,
+    pub waits: Vec<WaitingServerStatus>,
     /// Current problems, each with its fix: the error from the latest poll if it failed, or else the problems that the
     /// server reports.
     pub troubles: Vec<String>,
@@ -35,7 +35,7 @@ pub struct Seen {
 
 /// A member in the server's cluster configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SeenMember {
+pub struct PolledMemberStatus {
     /// The server's id for the member.
     pub member: String,
     /// The member's human-readable name, which is its agent's name if that is known.
@@ -52,7 +52,7 @@ pub struct SeenMember {
 
 /// An agent whose server is waiting for a membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SeenWait {
+pub struct WaitingServerStatus {
     /// The waiting agent's node id.
     pub id: NodeId,
     /// The waiting agent's name.
@@ -74,7 +74,7 @@ pub struct Leader {
     pub name: Option<NodeName>,
 }
 
-impl Seen {
+impl PolledServerStatus {
     /// Creates the state of a server that has not been polled yet.
     pub fn unasked(server: String, user: Option<String>) -> Self {
         Self {

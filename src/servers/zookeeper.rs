@@ -18,8 +18,8 @@ use tokio::{
 };
 
 use self::{
-    list::{List, PEER, Server},
-    port::Port,
+    list::{PEER, Server, ZooKeeperMembership},
+    port::ZooKeeperClient,
     session::Reconfiguration,
 };
 use super::{
@@ -28,21 +28,22 @@ use super::{
         url::{Url, authority},
     },
     driver::{
-        ASK_WITHIN, Answer, Ask, AskError, CHANGE_WITHIN, Changing, DataError, DataPlace, Driver, Fault,
-        Identity, MemberChange, SIGHT_WITHIN, ServerMember,
+        CHANGE_TIMEOUT, DataError, Driver, Fault, Identity, MemberChange, PROBE_TIMEOUT, SERVER_POLL_TIMEOUT,
+        ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
+        ServerRequestError,
     },
     health::MemberHealth,
     kind::Kind,
     secret,
 };
-use crate::{admission, bootstrap::Founding, node::Endpoints};
+use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
 
 /// Timeout for reading the configuration.
 const CONF_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a TCP connection to the election port of a host that has just refused another one.
 const ELECTION_PORT_TIMEOUT: Duration = Duration::from_millis(300);
-/// Time for all requests of one poll. The rest of `ASK_WITHIN` is reserved for diagnosing a failure.
-const POLL_TIMEOUT: Duration = ASK_WITHIN.saturating_sub(Duration::from_millis(500));
+/// Time for all requests of one poll. The rest of `SERVER_POLL_TIMEOUT` is reserved for diagnosing a failure.
+const POLL_TIMEOUT: Duration = SERVER_POLL_TIMEOUT.saturating_sub(Duration::from_millis(500));
 /// Polling interval while a new leader takes over; equal to the wait at the end of a ZooKeeper election.
 const HANDOVER_POLL: Duration = Duration::from_millis(200);
 /// The four-letter command that returns the server's mode and version. It is the only one allowed by default.
@@ -51,42 +52,45 @@ const STATUS: &str = "srvr";
 const CONFIGURATION: &str = "conf";
 /// The membership rules of ZooKeeper: any number of learners (observers), and additions and removals in one atomic
 /// change.
-const ABILITY: admission::Kind =
-    admission::Kind { learner_room: usize::MAX, can_swap: true, admits_beside_the_dead: true };
+const CAPABILITIES: admission::ReconfigCapabilities = admission::ReconfigCapabilities {
+    learner_room: usize::MAX,
+    can_swap: true,
+    admits_beside_the_dead: true,
+};
 
 /// The local ZooKeeper server.
 #[derive(Debug)]
 struct ZooKeeper {
-    port: Port,
+    client: ZooKeeperClient,
 }
 
 /// The `srvr` reply of a server that is part of a quorum.
 #[derive(Debug, PartialEq, Eq)]
 struct Status {
-    leads: bool,
+    is_leader: bool,
     version: Option<String>,
 }
 
 impl ZooKeeper {
     fn new(url: Url, files: TlsFiles) -> Self {
-        Self { port: Port { url, files } }
+        Self { client: ZooKeeperClient { url, files } }
     }
 
-    async fn answer(&self) -> Result<Answer, AskError> {
+    async fn read_state(&self) -> Result<ServerPollResult, ServerRequestError> {
         #[expect(clippy::disallowed_methods, reason = "a network timeout")]
         let started = std::time::Instant::now();
         // Read the configuration first, so that each status is at least as recent.
-        let list = configuration(&self.port).await?;
+        let list = configuration(&self.client).await?;
         // A TLS handshake with a JVM that is short of CPU can take seconds, so the members get all the remaining time.
-        let within = POLL_TIMEOUT.saturating_sub(started.elapsed()).max(SIGHT_WITHIN);
-        let others = list.servers.iter().filter(|server| server.id != list.me);
+        let within = POLL_TIMEOUT.saturating_sub(started.elapsed()).max(PROBE_TIMEOUT);
+        let others = list.servers.iter().filter(|server| server.id != list.local_id);
         let others = others.map(async |server| (server.id, self.peer_status(&list, server, within).await));
-        let (own, others) = join(status(&self.port, within), join_all(others)).await;
+        let (own, others) = join(status(&self.client, within), join_all(others)).await;
         let own = own?;
         let version = own.version.clone();
-        let statuses: BTreeMap<_, _> = others.into_iter().chain([(list.me, Ok(own))]).collect();
+        let statuses: BTreeMap<_, _> = others.into_iter().chain([(list.local_id, Ok(own))]).collect();
         // A follower does not report its leader.
-        let leader = statuses.iter().find(|(_, status)| status.as_ref().is_ok_and(|status| status.leads));
+        let leader = statuses.iter().find(|(_, status)| status.as_ref().is_ok_and(|status| status.is_leader));
         let mut errors = statuses.values().filter_map(|status| status.as_ref().err());
         if let (None, Some(error)) = (leader, errors.find(|error| error.fault.is_inconclusive())) {
             // The local server is serving, so a leader exists. Reporting none would look like a lost quorum.
@@ -99,8 +103,8 @@ impl ZooKeeper {
             }),
             ..ServerMember::from(server)
         };
-        Ok(Answer {
-            identity: Identity { group: String::new(), member: list.me.to_string() },
+        Ok(ServerPollResult {
+            identity: Identity { group: String::new(), member: list.local_id.to_string() },
             version,
             leader: leader.map(|(id, _)| id.to_string()),
             index: Some(list.version),
@@ -110,20 +114,33 @@ impl ZooKeeper {
         })
     }
 
-    fn peer_port(&self, list: &List, server: &Server) -> Result<Port, AskError> {
-        let (host, port) = list.client_address(server, self.port.url.is_secure).ok_or_else(|| {
-            self.port.fault(CONFIGURATION, Fault::not_understood(format!("{server} has no client port")))
+    fn peer_client(
+        &self,
+        list: &ZooKeeperMembership,
+        server: &Server,
+    ) -> Result<ZooKeeperClient, ServerRequestError> {
+        let (host, port) = list.client_address(server, self.client.url.is_secure).ok_or_else(|| {
+            self.client.fault(CONFIGURATION, Fault::not_understood(format!("{server} has no client port")))
         })?;
-        Ok(Port { url: Url { host, port, ..self.port.url.clone() }, files: self.port.files.clone() })
+        Ok(ZooKeeperClient {
+            url: Url { host, port, ..self.client.url.clone() },
+            files: self.client.files.clone(),
+        })
     }
 
     /// Fetches the status of another member. A closed client port means that it is down only if the election port is
     /// closed too.
-    async fn peer_status(&self, list: &List, server: &Server, within: Duration) -> Result<Status, AskError> {
-        let port = self.peer_port(list, server)?;
+    async fn peer_status(
+        &self,
+        list: &ZooKeeperMembership,
+        server: &Server,
+        within: Duration,
+    ) -> Result<Status, ServerRequestError> {
+        let port = self.peer_client(list, server)?;
         let status = status(&port, within).await;
-        if let Err(AskError { fault: Fault::Unreachable(error), .. }) = &status
-            && let Some(election) = server.places.first().map(|place| authority(&place.host, place.elections))
+        if let Err(ServerRequestError { fault: Fault::Unreachable(error), .. }) = &status
+            && let Some(election) =
+                server.addresses.first().map(|place| authority(&place.host, place.election_port))
             && let Ok(Ok(_)) = timeout(ELECTION_PORT_TIMEOUT, TcpStream::connect(election)).await
         {
             let problem =
@@ -133,29 +150,36 @@ impl ZooKeeper {
         status
     }
 
-    /// Repeats the inconclusive check of a member to get its error, which an [`Answer`] cannot carry.
-    async fn explain(&self, member: &ServerMember) -> Option<AskError> {
-        let list = configuration(&self.port).await.ok()?;
-        self.peer_status(&list, list.server(member.number?)?, SIGHT_WITHIN).await.err()
+    /// Repeats the inconclusive check of a member to get its error, which an [`ServerPollResult`] cannot carry.
+    async fn probe_error(&self, member: &ServerMember) -> Option<ServerRequestError> {
+        let list = configuration(&self.client).await.ok()?;
+        self.peer_status(&list, list.server(member.number?)?, PROBE_TIMEOUT).await.err()
     }
 
     /// Waits until another member serves a newer configuration than `before`, without the local server.
-    async fn await_handover(&self, before: &List) {
-        let others = before.servers.iter().filter(|server| server.id != before.me);
-        let ports: Vec<_> = others.filter_map(|server| self.peer_port(before, server).ok()).collect();
+    async fn await_handover(&self, before: &ZooKeeperMembership) {
+        let others = before.servers.iter().filter(|server| server.id != before.local_id);
+        let ports: Vec<_> = others.filter_map(|server| self.peer_client(before, server).ok()).collect();
         loop {
             sleep(HANDOVER_POLL).await;
             let lists = join_all(ports.iter().map(configuration)).await;
-            if lists.iter().flatten().any(|it| it.version > before.version && it.server(before.me).is_none())
+            if lists
+                .iter()
+                .flatten()
+                .any(|it| it.version > before.version && it.server(before.local_id).is_none())
             {
                 return;
             }
         }
     }
 
-    async fn change_members(&self, change: &MemberChange, version: Option<u64>) -> Result<(), AskError> {
-        let list = configuration(&self.port).await?;
-        let refused = |problem: &str| self.port.fault(CONFIGURATION, Fault::Refused(problem.to_owned()));
+    async fn change_members(
+        &self,
+        change: &MemberChange,
+        version: Option<u64>,
+    ) -> Result<(), ServerRequestError> {
+        let list = configuration(&self.client).await?;
+        let refused = |problem: &str| self.client.fault(CONFIGURATION, Fault::Refused(problem.to_owned()));
         let version = version.unwrap_or(list.version);
         if list.version != version {
             return Err(refused("the configuration has changed since it was read"));
@@ -168,9 +192,9 @@ impl ZooKeeper {
             MemberChange::Admit { address, endpoints, number, votes, .. } => {
                 let number =
                     number.ok_or_else(|| refused("the joining server has not been assigned a server id"))?;
-                let newcomer =
-                    list.newcomer(number, address, endpoints, *votes).map_err(|it| refused(&it))?;
-                (Some(newcomer), None)
+                let joiner =
+                    list.joining_server(number, address, endpoints, *votes).map_err(|it| refused(&it))?;
+                (Some(joiner), None)
             }
             MemberChange::Promote { member } => (Some(Server { votes: true, ..listed(member)? }), None),
             MemberChange::Swap { leaving, member } => {
@@ -178,7 +202,7 @@ impl ZooKeeper {
             }
             MemberChange::Remove { member, .. } => (None, Some(listed(member)?.id)),
             MemberChange::Move { member, address } => {
-                (Some(listed(member)?.moved(address).map_err(|it| refused(&it))?), None)
+                (Some(listed(member)?.with_address(address).map_err(|it| refused(&it))?), None)
             }
         };
         let change = Reconfiguration {
@@ -187,19 +211,21 @@ impl ZooKeeper {
             members: joining.as_ref().and_then(|joining| list.full_replacement(joining, leaving)),
             version,
         };
-        let result = session::reconfigure(&self.port, self.password()?.as_deref(), &change).await;
+        let result = session::reconfigure(&self.client, self.password()?.as_deref(), &change).await;
         // ZooKeeper has no separate leadership transfer. A leader that commits its own removal designates a successor and drops
         // its clients, often before it has replied.
-        if leaving == Some(list.me) && matches!(result, Err(AskError { fault: Fault::Broken(_), .. })) {
+        if leaving == Some(list.local_id)
+            && matches!(result, Err(ServerRequestError { fault: Fault::Broken(_), .. }))
+        {
             self.await_handover(&list).await;
             return Ok(());
         }
         result
     }
 
-    fn password(&self) -> Result<Option<String>, AskError> {
-        let password = self.port.files.secret.as_deref().map(secret::read).transpose();
-        password.map_err(|fault| self.port.fault(CONFIGURATION, fault))
+    fn password(&self) -> Result<Option<String>, ServerRequestError> {
+        let password = self.client.files.secret.as_deref().map(secret::read).transpose();
+        password.map_err(|fault| self.client.fault(CONFIGURATION, fault))
     }
 }
 
@@ -209,14 +235,14 @@ impl Driver for ZooKeeper {
     }
 
     fn place(&self) -> String {
-        self.port.to_string()
+        self.client.to_string()
     }
 
-    fn look(&self, place: &DataPlace) -> Result<Option<Identity>, DataError> {
+    fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError> {
         data::identity(&place.dir)
     }
 
-    fn first_filled(&self, place: &DataPlace) -> PathBuf {
+    fn first_filled(&self, place: &ServerDataDirs) -> PathBuf {
         data::snapshots(&place.dir)
     }
 
@@ -229,35 +255,35 @@ impl Driver for ZooKeeper {
     ) -> Result<Vec<(PathBuf, String)>, DataError> {
         let addresses = voters.iter().filter_map(|(id, endpoints)| Some((*id, PEER.of(endpoints)?.1)));
         let addresses = addresses.collect();
-        let files = configuration.iter().map(|file| data::readdressed(file, &addresses));
+        let files = configuration.iter().map(|file| data::updated_member_file(file, &addresses));
         files.filter_map(Result::transpose).collect()
     }
 
     /// Returns a single empty name. An ensemble has no name, so the server's member list is trusted.
-    fn founded_as(&self, _: &Founding) -> Vec<String> {
+    fn founded_as(&self, _: &InitialConfig) -> Vec<String> {
         vec![String::new()]
     }
 
     /// Returns the template values: the digest of the `super` user's password in the format of
     /// `DigestAuthenticationProvider`, and whether the agent uses TLS.
-    fn values(&self) -> Result<Vec<(&'static str, String)>, AskError> {
+    fn values(&self) -> Result<Vec<(&'static str, String)>, ServerRequestError> {
         let digest = |password| BASE64.encode(&Sha1::digest(format!("super:{password}")));
         let digest = self.password()?.map(|password| ("super_digest", digest(password)));
-        Ok(digest.into_iter().chain([("agent_uses_tls", self.port.url.is_secure.to_string())]).collect())
+        Ok(digest.into_iter().chain([("agent_uses_tls", self.client.url.is_secure.to_string())]).collect())
     }
 
-    fn ask(&self) -> Ask<'_> {
-        Box::pin(self.answer())
+    fn ask(&self) -> ServerPollFuture<'_> {
+        Box::pin(self.read_state())
     }
 
-    fn ability(&self) -> Option<admission::Kind> {
-        Some(ABILITY)
+    fn ability(&self) -> Option<admission::ReconfigCapabilities> {
+        Some(CAPABILITIES)
     }
 
-    fn probe<'a>(&'a self, answer: &'a Answer) -> BoxFuture<'a, MemberHealth> {
+    fn probe<'a>(&'a self, answer: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
         let unknown = answer.members.iter().filter(|member| member.is_up.is_none());
         let unknown = join_all(unknown.map(|member| async move {
-            let error = timeout(SIGHT_WITHIN, self.explain(member)).await.ok().flatten();
+            let error = timeout(PROBE_TIMEOUT, self.probe_error(member)).await.ok().flatten();
             let error =
                 error.map_or_else(|| "its last check was inconclusive".to_owned(), |it| it.to_string());
             (member.member.clone(), error)
@@ -267,28 +293,29 @@ impl Driver for ZooKeeper {
         })
     }
 
-    fn change<'a>(&'a self, change: &'a MemberChange, on_version: Option<u64>) -> Changing<'a> {
+    fn change<'a>(&'a self, change: &'a MemberChange, on_version: Option<u64>) -> ServerChangeFuture<'a> {
         Box::pin(async move {
-            let result = timeout(CHANGE_WITHIN, self.change_members(change, on_version)).await;
-            result
-                .unwrap_or_else(|_| Err(self.port.fault(session::RECONFIGURE, Fault::Silent(CHANGE_WITHIN))))
+            let result = timeout(CHANGE_TIMEOUT, self.change_members(change, on_version)).await;
+            result.unwrap_or_else(|_| {
+                Err(self.client.fault(session::RECONFIGURE, Fault::Silent(CHANGE_TIMEOUT)))
+            })
         })
     }
 }
 
-async fn configuration(port: &Port) -> Result<List, AskError> {
-    match port.word(CONFIGURATION, CONF_TIMEOUT).await?.parse() {
+async fn configuration(port: &ZooKeeperClient) -> Result<ZooKeeperMembership, ServerRequestError> {
+    match port.four_letter_command(CONFIGURATION, CONF_TIMEOUT).await?.parse() {
         Ok(list) => Ok(list),
         Err(problem) => {
             // A read-only or standalone server lists no members; its mode is the better diagnosis.
-            let by_mode = status(port, SIGHT_WITHIN).await.err();
+            let by_mode = status(port, PROBE_TIMEOUT).await.err();
             Err(by_mode.unwrap_or_else(|| port.fault(CONFIGURATION, Fault::NotUnderstood(problem))))
         }
     }
 }
 
-async fn status(port: &Port, within: Duration) -> Result<Status, AskError> {
-    parse_status(&port.word(STATUS, within).await?).map_err(|fault| port.fault(STATUS, fault))
+async fn status(port: &ZooKeeperClient, within: Duration) -> Result<Status, ServerRequestError> {
+    parse_status(&port.four_letter_command(STATUS, within).await?).map_err(|fault| port.fault(STATUS, fault))
 }
 
 fn parse_status(reply: &str) -> Result<Status, Fault> {
@@ -297,8 +324,8 @@ fn parse_status(reply: &str) -> Result<Status, Fault> {
     let version =
         value("Zookeeper version: ").and_then(|text| text.split(['-', ',']).next()).map(str::to_owned);
     match value("Mode: ") {
-        Some("leader") => Ok(Status { leads: true, version }),
-        Some("follower" | "observer") => Ok(Status { leads: false, version }),
+        Some("leader") => Ok(Status { is_leader: true, version }),
+        Some("follower" | "observer") => Ok(Status { is_leader: false, version }),
         Some("read-only") => Err(Fault::Leaderless),
         Some("standalone") => Err(Fault::not_understood("it runs standalone; set `standaloneEnabled=false`")),
         Some(mode) => Err(Fault::not_understood(format!("unknown mode {mode:?}"))),
@@ -313,8 +340,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_known_mode_is_up_or_down() {
-        assert_eq!(parse_status("Mode: observer\n"), Ok(Status { leads: false, version: None }));
+    fn unknown_mode_is_inconclusive() {
+        assert_eq!(parse_status("Mode: observer\n"), Ok(Status { is_leader: false, version: None }));
         assert_eq!(parse_status("Mode: read-only\n"), Err(Fault::Leaderless));
         for reply in ["Mode: witness\n", "Mode: standalone\n", "HTTP/1.1 400 Bad Request"] {
             assert!(parse_status(reply).unwrap_err().is_inconclusive(), "{reply}");

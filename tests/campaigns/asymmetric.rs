@@ -10,24 +10,24 @@ use super::{SECOND, print_result};
 use crate::{
     convergence::cluster,
     share,
-    sim::{Node, World},
+    sim::{HostIndex, Simulation},
 };
 
 /// Failure declarations made by the healthy members.
 #[derive(Debug)]
-struct Verdicts {
-    failed: BTreeSet<Node>,
+struct FailureDeclarations {
+    failed: BTreeSet<HostIndex>,
     /// Highest number of repeated declarations by one healthy member about one faulty member.
     flips: usize,
 }
 
 /// One run, with its faulty members.
-struct Run {
-    verdicts: Verdicts,
-    faulty: Vec<Node>,
+struct AsymmetricLossRun {
+    declarations: FailureDeclarations,
+    faulty: Vec<HostIndex>,
 }
 
-fn verdicts(world: &World, faulty: &[Node], from: usize) -> Verdicts {
+fn collect_declarations(world: &Simulation, faulty: &[HostIndex], from: usize) -> FailureDeclarations {
     let by_healthy = world.history.changes[from..].iter().filter(|change| !faulty.contains(&change.observer));
     let mut times = BTreeMap::<_, usize>::new();
     for verdict in by_healthy.filter(|change| change.status == Failed) {
@@ -35,11 +35,11 @@ fn verdicts(world: &World, faulty: &[Node], from: usize) -> Verdicts {
     }
     let of_faulty = times.iter().filter(|((subject, _), _)| faulty.contains(subject));
     let flips = of_faulty.map(|(_, times)| times - 1).max().unwrap_or(0);
-    Verdicts { flips, failed: times.keys().map(|(subject, _)| *subject).collect() }
+    FailureDeclarations { flips, failed: times.keys().map(|(subject, _)| *subject).collect() }
 }
 
 /// Runs a cluster of `count` in which `faulty` members receive nothing for 20 s of every 40.
-fn run_deaf(seed: u64, count: usize, faulty: usize, rounds: u32) -> Run {
+fn run_ingress_loss(seed: u64, count: usize, faulty: usize, rounds: u32) -> AsymmetricLossRun {
     let (mut world, nodes) = cluster(seed, count);
     world.run_for(10 * SECOND);
     let (healthy, faulty) = nodes.split_at(count - faulty);
@@ -49,64 +49,64 @@ fn run_deaf(seed: u64, count: usize, faulty: usize, rounds: u32) -> Run {
             nodes.iter().for_each(|node| world.cut_one_way(*node, *to));
         }
         world.run_for(20 * SECOND);
-        world.mend();
+        world.heal();
         world.run_for(20 * SECOND);
     }
     assert!(healthy.iter().all(|node| world.gossip(*node).membership().members.len() == count));
-    Run { verdicts: verdicts(&world, faulty, from), faulty: faulty.to_vec() }
+    AsymmetricLossRun { declarations: collect_declarations(&world, faulty, from), faulty: faulty.to_vec() }
 }
 
 /// Runs a cluster of `count` in which `faulty` members lose 80 % of their outgoing packets.
-fn run_mute(seed: u64, count: usize, faulty: usize, seconds: u32) -> Run {
+fn run_egress_loss(seed: u64, count: usize, faulty: usize, seconds: u32) -> AsymmetricLossRun {
     let (mut world, nodes) = cluster(seed, count);
     world.run_for(90 * SECOND);
     let faulty = &nodes[count - faulty..];
     let from = world.history.changes.len();
     world.network.egress_loss = faulty.iter().map(|node| (*node, 0.8)).collect();
     world.run_for(seconds * SECOND);
-    Run { verdicts: verdicts(&world, faulty, from), faulty: faulty.to_vec() }
+    AsymmetricLossRun { declarations: collect_declarations(&world, faulty, from), faulty: faulty.to_vec() }
 }
 
-fn assert_the_faulty_alone(what: &str, seed: u64, run: &Run, flips: usize) {
-    let Run { verdicts, faulty } = run;
+fn assert_only_faulty_failed(what: &str, seed: u64, run: &AsymmetricLossRun, flips: usize) {
+    let AsymmetricLossRun { declarations: verdicts, faulty } = run;
     eprintln!("{what}, seed {seed}: {verdicts:?}");
     assert!(verdicts.failed.iter().all(|node| faulty.contains(node)), "{what}, seed {seed}: {verdicts:?}");
     assert!(verdicts.flips <= flips, "{what}, seed {seed}: {verdicts:?}");
 }
 
 #[test]
-fn members_that_hear_nothing_are_the_only_ones_called_failed() {
+fn only_members_with_ingress_loss_are_declared_failed() {
     // A member that receives nothing may be declared failed twice before its suspicion timeout is long enough.
-    for &(seed, count, rounds) in share::first(&[(0, 32, 5), (1, 32, 5), (2, 100, 3)]) {
-        let run = run_deaf(seed, count, 1, rounds);
-        assert!(!run.verdicts.failed.is_empty(), "seed {seed}: no member noticed");
-        assert_the_faulty_alone("deaf", seed, &run, 1);
+    for &(seed, count, rounds) in share::scaled_prefix(&[(0, 32, 5), (1, 32, 5), (2, 100, 3)]) {
+        let run = run_ingress_loss(seed, count, 1, rounds);
+        assert!(!run.declarations.failed.is_empty(), "seed {seed}: no member noticed");
+        assert_only_faulty_failed("deaf", seed, &run, 1);
     }
 }
 
 #[test]
-fn members_that_can_hardly_speak_are_the_only_ones_called_failed() {
-    for &(seed, count) in share::first(&[(0, 32), (1, 32), (2, 100)]) {
-        assert_the_faulty_alone("mute", seed, &run_mute(seed, count, 1, 60), 1);
+fn only_members_with_egress_loss_are_declared_failed() {
+    for &(seed, count) in share::scaled_prefix(&[(0, 32), (1, 32), (2, 100)]) {
+        assert_only_faulty_failed("mute", seed, &run_egress_loss(seed, count, 1, 60), 1);
     }
 }
 
 /// Timing of the degraded flag for a member that loses 80 % of its outgoing packets for 120 s.
 #[derive(Debug)]
-struct Marks {
+struct DegradedFlagTiming {
     /// Seconds until all have marked it degraded.
     after_s: f64,
     /// Seconds, after all have marked it degraded, in which at least one member considers it healthy.
     lapses_s: f64,
 }
 
-fn run_marks(count: usize, seed: u64) -> Marks {
+fn measure_degraded_flag(count: usize, seed: u64) -> DegradedFlagTiming {
     let (mut world, nodes) = cluster(seed, count);
     world.run_for(30 * SECOND);
     let (mute, healthy) = nodes.split_last().unwrap();
     world.network.egress_loss = [(*mute, 0.8)].into();
-    let marked = |world: &World| {
-        let shown = |node: &Node| world.member(*node, *mute).unwrap();
+    let marked = |world: &Simulation| {
+        let shown = |node: &HostIndex| world.member(*node, *mute).unwrap();
         healthy.iter().filter(|node| shown(node).degraded || shown(node).status == Failed).count()
     };
     let begin = world.elapsed();
@@ -120,7 +120,7 @@ fn run_marks(count: usize, seed: u64) -> Marks {
         }
     }
     eprintln!("{count} members, seed {seed}: all mark it after {all:?}, and {lapses} s of lapses");
-    let healthy_marked = |world: &World| {
+    let healthy_marked = |world: &Simulation| {
         healthy.iter().any(|node| healthy.iter().any(|of| world.member(*node, *of).unwrap().degraded))
     };
     // In a cluster of three, half of the reports about a healthy member come from the mute one, whose probes are lost.
@@ -129,16 +129,16 @@ fn run_marks(count: usize, seed: u64) -> Marks {
         "{count} members, seed {seed}: a healthy member is marked"
     );
     let after = all.unwrap_or_else(|| panic!("{count} members, seed {seed}: not marked by all"));
-    Marks { after_s: after.as_secs_f64(), lapses_s: lapses.into() }
+    DegradedFlagTiming { after_s: after.as_secs_f64(), lapses_s: lapses.into() }
 }
 
 /// Most refutations from a lossy member arrive, so it is not declared failed, but clients see it as degraded.
 #[test]
-fn members_that_can_hardly_speak_are_marked_degraded_and_stay_so() {
+fn members_with_egress_loss_stay_marked_degraded() {
     for &(seed, count, within) in
-        share::first(&[(0, 3, 10), (1, 3, 10), (2, 10, 10), (3, 10, 10), (4, 32, 20), (5, 64, 40)])
+        share::scaled_prefix(&[(0, 3, 10), (1, 3, 10), (2, 10, 10), (3, 10, 10), (4, 32, 20), (5, 64, 40)])
     {
-        let Marks { after_s, lapses_s } = run_marks(count, seed);
+        let DegradedFlagTiming { after_s, lapses_s } = measure_degraded_flag(count, seed);
         assert!(after_s <= f64::from(within), "{count} members, seed {seed}: {after_s} s until all mark it");
         assert!(
             lapses_s <= 6.0,
@@ -149,23 +149,27 @@ fn members_that_can_hardly_speak_are_marked_degraded_and_stay_so() {
 
 /// Checks means over several seeds, because a single lucky seed could hide a regression.
 #[test]
-fn members_that_can_hardly_speak_are_marked_as_soon_and_as_steadily_in_the_mean() {
+fn degraded_flag_is_prompt_and_stable_in_the_mean() {
     for (count, seeds, most_after, most_lapses) in
         [(3, 8, 4.5, 0.5), (10, 8, 7.0, 0.5), (32, 8, 9.0, 0.5), (64, 4, 11.0, 0.5)]
     {
-        let each: Vec<_> = (0..seeds).map(|seed| run_marks(count, seed)).collect();
-        let mean = |value: fn(&Marks) -> f64| each.iter().map(value).sum::<f64>() / each.len() as f64;
-        for (mean, most, what) in [
+        let each: Vec<_> = (0..seeds).map(|seed| measure_degraded_flag(count, seed)).collect();
+        let mean =
+            |value: fn(&DegradedFlagTiming) -> f64| each.iter().map(value).sum::<f64>() / each.len() as f64;
+        for (mean, max, what) in [
             (mean(|marks| marks.after_s), most_after, "until all mark it"),
             (mean(|marks| marks.lapses_s), most_lapses, "in which a member takes it for healthy"),
         ] {
             eprintln!("{count} members: {mean:.1} s {what}, in the mean");
-            assert!(mean <= most, "{count} members: of 120 s {mean} {what}: {each:?}");
+            assert!(mean <= max, "{count} members: of 120 s {mean} {what}: {each:?}");
         }
     }
 }
 
-fn print_a_thousand(what: &str, Run { verdicts, faulty }: &Run) {
+fn print_benchmark_result(
+    what: &str,
+    AsymmetricLossRun { declarations: verdicts, faulty }: &AsymmetricLossRun,
+) {
     let wrong = verdicts.failed.iter().filter(|node| !faulty.contains(node)).count();
     print_result(&json!({
         "suite": "campaign", "scenario": what, "n": 1_000, "seed": 0, "agent": "chronik",
@@ -176,7 +180,7 @@ fn print_a_thousand(what: &str, Run { verdicts, faulty }: &Run) {
 
 #[test]
 #[ignore = "takes minutes: a measurement"]
-fn a_thousand_and_ten_of_them_faulty() {
-    print_a_thousand("deaf", &run_deaf(0, 1_000, 10, 5));
-    print_a_thousand("mute", &run_mute(0, 1_000, 10, 400));
+fn benchmark_1000_members_with_10_faulty() {
+    print_benchmark_result("deaf", &run_ingress_loss(0, 1_000, 10, 5));
+    print_benchmark_result("mute", &run_egress_loss(0, 1_000, 10, 400));
 }

@@ -11,12 +11,12 @@ use serde_json::json;
 use super::{SECOND, print_result};
 use crate::{
     environment,
-    sim::{Node, World, bare::like_memberlist},
+    sim::{HostIndex, Simulation, bare::memberlist_config},
 };
 
 /// The failure detector under test.
 #[derive(Debug, Clone, Copy)]
-enum Column {
+enum DetectorVariant {
     /// The agent's full failure detector.
     Shipped,
     /// The bare SWIM engine with the agent's constants.
@@ -25,7 +25,7 @@ enum Column {
     Memberlist,
 }
 
-impl Column {
+impl DetectorVariant {
     const ALL: [Self; 3] = [Self::Shipped, Self::Swim, Self::Memberlist];
 
     /// Returns the name used in the results.
@@ -46,18 +46,18 @@ impl Column {
 
 /// The injected fault: members that stall.
 #[derive(Debug, Clone, Copy)]
-struct Anomaly {
+struct StallAnomaly {
     /// Number of anomalous members.
     members: usize,
     /// Duration of each stall.
-    still: Duration,
+    stall: Duration,
     /// Time between stalls; `None` for a single stall.
     between: Option<Duration>,
 }
 
 /// The failure declarations and network traffic of one run.
 #[derive(Debug, Default, Clone, Copy)]
-struct Outcome {
+struct LifeguardResult {
     /// Times that any member declared a healthy one failed; the paper's FP.
     false_failed: usize,
     /// Times that a healthy member declared a healthy one failed; the paper's FP-.
@@ -73,9 +73,9 @@ struct Outcome {
 }
 
 /// Returns an engine configuration with the agent's probe, suspicion, gossip and retransmission constants.
-fn same_constants(size: u32) -> Config {
+fn config_with_agent_constants(size: u32) -> Config {
     let timing = Timing::LAN;
-    let mut config = like_memberlist(size);
+    let mut config = memberlist_config(size);
     config.probe_period = timing.probe_period;
     config.probe_rtt = timing.probe_rtt;
     // In plain SWIM a suspect learns of the suspicion only by rumour, which takes longer in a larger cluster.
@@ -87,26 +87,32 @@ fn same_constants(size: u32) -> Config {
     config
 }
 
-fn together(column: Column, seed: u64, count: usize) -> (World, Vec<Node>) {
-    let mut world = World::new(seed);
+fn converged_cluster(column: DetectorVariant, seed: u64, count: usize) -> (Simulation, Vec<HostIndex>) {
+    let mut world = Simulation::new(seed);
     let size = u32::try_from(count).unwrap();
     let nodes = match column {
-        Column::Shipped => {
+        DetectorVariant::Shipped => {
             let nodes = world.add_hosts(count, "chronik");
             world.start_all(&nodes);
             assert!(world.run_until(30 * SECOND, |world| world.all_agree(&nodes)).is_some(), "not together");
             nodes
         }
-        Column::Swim => world.add_bare_hosts(count, same_constants(size)),
-        Column::Memberlist => world.add_bare_hosts(count, like_memberlist(size)),
+        DetectorVariant::Swim => world.add_plain_foca_hosts(count, config_with_agent_constants(size)),
+        DetectorVariant::Memberlist => world.add_plain_foca_hosts(count, memberlist_config(size)),
     };
     world.run_for(10 * SECOND);
     (world, nodes)
 }
 
 /// Stalls the first members and crashes the last one, and returns the outcome.
-fn run(column: Column, seed: u64, count: usize, anomaly: Anomaly, lasts: Duration) -> Outcome {
-    let (mut world, nodes) = together(column, seed, count);
+fn run(
+    column: DetectorVariant,
+    seed: u64,
+    count: usize,
+    anomaly: StallAnomaly,
+    lasts: Duration,
+) -> LifeguardResult {
+    let (mut world, nodes) = converged_cluster(column, seed, count);
     let anomalous: BTreeSet<_> = nodes[..anomaly.members].iter().copied().collect();
     let (crashed, others) = nodes.split_last().unwrap();
     let healthy = &others[anomaly.members..];
@@ -115,7 +121,7 @@ fn run(column: Column, seed: u64, count: usize, anomaly: Anomaly, lasts: Duratio
     world.crash(*crashed);
     loop {
         anomalous.iter().for_each(|node| world.block(*node));
-        world.run_for(anomaly.still);
+        world.run_for(anomaly.stall);
         anomalous.iter().for_each(|node| world.unblock(*node));
         let Some(between) = anomaly.between.filter(|_| world.elapsed() - begin < lasts) else { break };
         world.run_for(between);
@@ -133,7 +139,7 @@ fn run(column: Column, seed: u64, count: usize, anomaly: Anomaly, lasts: Duratio
             Some((known.find(|change| change.status == Failed)?.at - begin).as_secs_f64())
         })
         .collect();
-    Outcome {
+    LifeguardResult {
         false_failed: wrong().count(),
         false_failed_by_healthy: wrong().filter(|change| !anomalous.contains(&change.observer)).count(),
         anomalous_failed: failed().count() - wrong().count(),
@@ -144,13 +150,19 @@ fn run(column: Column, seed: u64, count: usize, anomaly: Anomaly, lasts: Duratio
     }
 }
 
-fn measure(scenario: &str, column: Column, seed: u64, count: usize, anomaly: Anomaly) -> Outcome {
+fn measure(
+    scenario: &str,
+    column: DetectorVariant,
+    seed: u64,
+    count: usize,
+    anomaly: StallAnomaly,
+) -> LifeguardResult {
     let outcome = run(column, seed, count, anomaly, 120 * SECOND);
     let rounded = |seconds: Option<f64>| seconds.map(|seconds| (seconds * 1_000.0).round() / 1_000.0);
     print_result(&json!({
         "suite": "campaign", "scenario": scenario, "n": count, "seed": seed,
         "agent": column.name(),
-        "anomalous": anomaly.members, "still_ms": anomaly.still.as_millis() as u64,
+        "anomalous": anomaly.members, "still_ms": anomaly.stall.as_millis() as u64,
         "between_ms": anomaly.between.map(|between| between.as_millis() as u64),
         "false_failed": outcome.false_failed, "false_failed_by_healthy": outcome.false_failed_by_healthy,
         "anomalous_failed": outcome.anomalous_failed,
@@ -161,22 +173,22 @@ fn measure(scenario: &str, column: Column, seed: u64, count: usize, anomaly: Ano
 }
 
 /// Asserts at most 1.5 % of the false failures of SWIM with the same constants; Lifeguard's published share is 1.53 %.
-fn assert_share(shipped: usize, swim: usize, what: &str) {
+fn assert_false_failure_ratio(shipped: usize, swim: usize, what: &str) {
     assert!(swim >= 67, "{what}: the anomalies were too kind to show anything: {swim}");
     assert!(shipped * 1_000 <= swim * 15, "{what}: {shipped} of SWIM's {swim}");
 }
 
 #[test]
-fn members_that_stand_still_make_few_healthy_ones_fail() {
-    let (mut shipped, mut swim) = (Outcome::default(), Outcome::default());
+fn stalled_members_cause_few_false_failures() {
+    let (mut shipped, mut swim) = (LifeguardResult::default(), LifeguardResult::default());
     let anomalies = [(8, 4_096, None), (8, 8_192, None), (4, 2_048, Some(64))];
     for (seed, (members, still_ms, between_ms)) in (0..).zip(anomalies) {
-        let anomaly = Anomaly {
+        let anomaly = StallAnomaly {
             members,
-            still: Duration::from_millis(still_ms),
+            stall: Duration::from_millis(still_ms),
             between: between_ms.map(Duration::from_millis),
         };
-        for (column, sum) in [(Column::Shipped, &mut shipped), (Column::Swim, &mut swim)] {
+        for (column, sum) in [(DetectorVariant::Shipped, &mut shipped), (DetectorVariant::Swim, &mut swim)] {
             let outcome = run(column, seed, 32, anomaly, 10 * SECOND);
             eprintln!("{column:?} {anomaly:?}: {outcome:?}");
             sum.false_failed += outcome.false_failed;
@@ -184,16 +196,16 @@ fn members_that_stand_still_make_few_healthy_ones_fail() {
             assert!(outcome.all_s.is_some(), "{column:?}: a crash did not show");
         }
     }
-    assert_share(shipped.false_failed, swim.false_failed, "by any member");
+    assert_false_failure_ratio(shipped.false_failed, swim.false_failed, "by any member");
 }
 
 #[test]
 #[ignore = "takes an hour: a measurement"]
-fn the_threshold_campaign() {
+fn benchmark_lifeguard_threshold_experiment() {
     for still_ms in [128, 512, 2_048, 8_192, 16_384, 32_768] {
         for members in [1, 4, 8, 12, 16, 20, 24, 28, 32] {
-            let anomaly = Anomaly { members, still: Duration::from_millis(still_ms), between: None };
-            for column in Column::measured() {
+            let anomaly = StallAnomaly { members, stall: Duration::from_millis(still_ms), between: None };
+            for column in DetectorVariant::measured() {
                 measure("threshold", column, still_ms + members as u64, 128, anomaly);
             }
         }
@@ -202,13 +214,13 @@ fn the_threshold_campaign() {
 
 #[test]
 #[ignore = "takes an hour: a measurement"]
-fn the_interval_campaign() {
+fn benchmark_lifeguard_interval_experiment() {
     for still_ms in [128, 512, 2_048, 8_192, 16_384, 32_768] {
         for between_ms in [1, 4, 16, 64, 256, 1_024, 4_096, 16_384] {
             for members in [4, 16] {
                 let between = Some(Duration::from_millis(between_ms));
-                let anomaly = Anomaly { members, still: Duration::from_millis(still_ms), between };
-                for column in Column::measured() {
+                let anomaly = StallAnomaly { members, stall: Duration::from_millis(still_ms), between };
+                for column in DetectorVariant::measured() {
                     measure("interval", column, still_ms + between_ms, 128, anomaly);
                 }
             }

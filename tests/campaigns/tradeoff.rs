@@ -10,13 +10,13 @@ use serde_json::json;
 use super::{SECOND, print_result};
 use crate::{
     detection::outage,
-    sim::{Node, World},
+    sim::{HostIndex, Simulation},
 };
 
 const COUNT: usize = 10;
 
-fn settled(timing: Timing, seed: u64) -> (World, Vec<Node>) {
-    let mut world = World::new(seed);
+fn settled(timing: Timing, seed: u64) -> (Simulation, Vec<HostIndex>) {
+    let mut world = Simulation::new(seed);
     world.timing = timing;
     let nodes = world.add_hosts(COUNT, "chronik");
     world.start_all(&nodes);
@@ -26,38 +26,47 @@ fn settled(timing: Timing, seed: u64) -> (World, Vec<Node>) {
 }
 
 /// Time until all know that a member is gone.
-struct Known {
+struct DetectionTime {
     median_s: f64,
     worst_s: f64,
 }
 
 /// Measures the detection time in ten clusters, in each of which `end` takes one member down.
-fn measure_known(timing: Timing, end: impl Fn(&mut World, &[Node], Node)) -> Known {
+fn measure_detection_time(
+    timing: Timing,
+    end: impl Fn(&mut Simulation, &[HostIndex], HostIndex),
+) -> DetectionTime {
     let mut took: Vec<_> = (0..10)
         .map(|seed| {
             let (mut world, nodes) = settled(timing, seed);
             let (gone, others) = nodes.split_last().unwrap();
             end(&mut world, others, *gone);
-            world.run_until(120 * SECOND, |world| world.all_say(others, *gone, Failed)).unwrap()
+            world.run_until(120 * SECOND, |world| world.all_report_status(others, *gone, Failed)).unwrap()
         })
         .collect();
     took.sort_unstable();
-    Known { median_s: took[took.len() / 2].as_secs_f64(), worst_s: took[took.len() - 1].as_secs_f64() }
+    DetectionTime {
+        median_s: took[took.len() / 2].as_secs_f64(),
+        worst_s: took[took.len() - 1].as_secs_f64(),
+    }
 }
 
-fn count_failures(world: &World) -> usize {
+fn count_failures(world: &Simulation) -> usize {
     world.history.failures().count()
 }
 
 /// Stops the process of a member for a while.
-fn pause(world: &mut World, _: &[Node], lasts: Duration) {
+fn pause(world: &mut Simulation, _: &[HostIndex], lasts: Duration) {
     world.pause(3);
     world.run_for(lasts);
     world.resume(3);
 }
 
 /// Returns the longest absence, in steps of 100 ms, that causes no failure declaration in ten runs.
-fn longest_survived(timing: Timing, absence: fn(&mut World, &[Node], Duration)) -> Duration {
+fn longest_tolerated_absence(
+    timing: Timing,
+    absence: fn(&mut Simulation, &[HostIndex], Duration),
+) -> Duration {
     let mut longest = Duration::ZERO;
     for step in 1..=100 {
         let lasts = Duration::from_millis(100 * step);
@@ -96,23 +105,23 @@ fn print_point(suspicion: f64, period: f64) {
         probe_rtt: lan.probe_rtt.mul_f64(period),
         ..lan
     };
-    let crash = measure_known(timing, |world, _, gone| world.crash(gone));
-    let silent = measure_known(timing, |world, others, gone| world.cut(others, &[gone]));
+    let crash = measure_detection_time(timing, |world, _, gone| world.crash(gone));
+    let silent = measure_detection_time(timing, |world, others, gone| world.cut(others, &[gone]));
     let [quarter, two_fifths, half] = [0.25, 0.4, 0.5].map(|loss| false_failures(timing, loss));
     print_result(&json!({
         "suite": "tradeoff", "scenario": "tradeoff", "n": COUNT, "agent": "chronik",
         "suspicion_ms": timing.suspicion.as_millis() as u64, "probe_ms": timing.probe_period.as_millis() as u64,
         "crash_s": crash.median_s, "crash_worst_s": crash.worst_s,
         "silent_s": silent.median_s, "silent_worst_s": silent.worst_s,
-        "pause_ms": longest_survived(timing, pause).as_millis() as u64,
-        "outage_ms": longest_survived(timing, outage).as_millis() as u64,
+        "pause_ms": longest_tolerated_absence(timing, pause).as_millis() as u64,
+        "outage_ms": longest_tolerated_absence(timing, outage).as_millis() as u64,
         "false_25": quarter, "false_40": two_fifths, "false_50": half,
     }));
 }
 
 #[test]
 #[ignore = "takes minutes: a measurement"]
-fn suspicion_and_period_against_false_failures() {
+fn benchmark_suspicion_timeout_and_probe_period() {
     for suspicion in [0.25, 0.5, 1.0, 2.0, 4.0] {
         print_point(suspicion, 1.0);
     }

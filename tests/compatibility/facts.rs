@@ -2,28 +2,28 @@
 
 use std::collections::BTreeSet;
 
-pub(super) type Facts = BTreeSet<String>;
+pub(super) type InterfaceFacts = BTreeSet<String>;
 
 /// Separates a subject from a demand that it makes on clients, such as a required field or a possible null.
-const DEMAND: &str = " ! ";
+const REQUIREMENT_SEPARATOR: &str = " ! ";
 
-pub(super) fn demand(subject: &str, text: &str) -> String {
-    format!("{subject}{DEMAND}{text}")
+pub(super) fn format_requirement(subject: &str, text: &str) -> String {
+    format!("{subject}{REQUIREMENT_SEPARATOR}{text}")
 }
 
-pub(super) fn parse(text: &str) -> Facts {
+pub(super) fn parse(text: &str) -> InterfaceFacts {
     text.lines().map(str::to_owned).collect()
 }
 
-pub(super) fn print(facts: &Facts) -> String {
+pub(super) fn print(facts: &InterfaceFacts) -> String {
     facts.iter().map(|fact| format!("{fact}\n")).collect()
 }
 
 /// Returns the changes that break a client: a fact that is gone, or a new demand by a subject that was released.
-pub(super) fn breaks(released: &Facts, current: &Facts) -> Vec<String> {
-    let removed = released.difference(current).filter(|fact| !fact.contains(DEMAND));
+pub(super) fn breaking_changes(released: &InterfaceFacts, current: &InterfaceFacts) -> Vec<String> {
+    let removed = released.difference(current).filter(|fact| !fact.contains(REQUIREMENT_SEPARATOR));
     let is_of_released =
-        |fact: &&String| fact.split_once(DEMAND).is_some_and(|(of, _)| released.contains(of));
+        |fact: &&String| fact.split_once(REQUIREMENT_SEPARATOR).is_some_and(|(of, _)| released.contains(of));
     let demanded = current.difference(released).filter(is_of_released);
     removed
         .map(|fact| format!("removed: {fact}"))
@@ -32,8 +32,11 @@ pub(super) fn breaks(released: &Facts, current: &Facts) -> Vec<String> {
 }
 
 #[test]
-fn facts_may_only_be_added_and_demands_only_dropped() {
+fn facts_may_only_be_added_and_requirements_only_dropped() {
     let released = parse("a\nb\nb ! requires x");
-    assert_eq!(breaks(&released, &parse("a\nb\nc\nc ! requires y")), [""; 0]);
-    assert_eq!(breaks(&released, &parse("b\nb ! requires y")), ["removed: a", "new: b ! requires y"]);
+    assert_eq!(breaking_changes(&released, &parse("a\nb\nc\nc ! requires y")), [""; 0]);
+    assert_eq!(
+        breaking_changes(&released, &parse("b\nb ! requires y")),
+        ["removed: a", "new: b ! requires y"]
+    );
 }

@@ -5,33 +5,33 @@ use std::{fs, time::Duration};
 use serde_json::Value;
 
 use super::{
-    Program, directories,
-    facts::{self, Facts, demand},
+    ReleaseBinary, directories,
+    facts::{self, InterfaceFacts, format_requirement},
     golden, openapi,
 };
-use crate::{awaiting::within, cluster::addrs, running::Dir};
+use crate::{awaiting::poll_until, cluster::addrs, running::TestDir};
 
 /// Labels whose values are fixed words that queries select on. The others hold ids, names and versions.
 const ENUMERATED_LABELS: [&str; 7] =
     ["budget", "decision", "event", "level", "provider", "quantile", "status"];
 
 #[test]
-fn the_http_api_only_grows() {
-    let current = openapi::facts(&document(&Program::default()));
+fn http_api_is_backward_compatible() {
+    let current = openapi::facts(&document(&ReleaseBinary::default()));
     check("openapi.json", |text| openapi::facts(&serde_json::from_str(text).unwrap()), &current);
 }
 
 #[test]
-fn commands_flags_variables_and_config_keys_only_grow() {
-    check("command-line.txt", facts::parse, &command_line(&Program::default()));
+fn commands_flags_variables_and_config_keys_are_backward_compatible() {
+    check("command-line.txt", facts::parse, &command_line(&ReleaseBinary::default()));
 }
 
 #[test]
-fn metrics_and_their_labels_only_grow() {
-    check("metrics.txt", facts::parse, &metrics(&Program::default()));
+fn metrics_and_labels_are_backward_compatible() {
+    check("metrics.txt", facts::parse, &metrics(&ReleaseBinary::default()));
 }
 
-pub(super) fn record(program: &Program, release: &str) {
+pub(super) fn record(program: &ReleaseBinary, release: &str) {
     let dir = golden("interface").join(release);
     fs::create_dir_all(&dir).unwrap();
     fs::write(dir.join("openapi.json"), openapi::print(&document(program))).unwrap();
@@ -39,33 +39,33 @@ pub(super) fn record(program: &Program, release: &str) {
     fs::write(dir.join("metrics.txt"), facts::print(&metrics(program))).unwrap();
 }
 
-fn check(file: &str, parse: impl Fn(&str) -> Facts, current: &Facts) {
+fn check(file: &str, parse: impl Fn(&str) -> InterfaceFacts, current: &InterfaceFacts) {
     for path in directories(&golden("interface")).iter().map(|release| release.join(file)) {
         let released = parse(&fs::read_to_string(&path).unwrap());
         assert!(!released.is_empty(), "{} is empty", path.display());
-        let breaks = facts::breaks(&released, current);
+        let breaks = facts::breaking_changes(&released, current);
         assert!(breaks.is_empty(), "incompatible with {}:\n{}", path.display(), breaks.join("\n"));
     }
 }
 
-fn document(program: &Program) -> Value {
-    program.launch(Dir::new(), &["--bind", "127.0.0.1:0"]).get("/openapi.json").json()
+fn document(program: &ReleaseBinary) -> Value {
+    program.start_agent(TestDir::new(), &["--bind", "127.0.0.1:0"]).get("/openapi.json").json()
 }
 
-fn command_line(program: &Program) -> Facts {
-    let mut facts = Facts::new();
+fn command_line(program: &ReleaseBinary) -> InterfaceFacts {
+    let mut facts = InterfaceFacts::new();
     let mut commands = vec!["chronik-agent".to_owned()];
     while let Some(command) = commands.pop() {
         let help = program.run(&command.split(' ').skip(1).chain(["-h"]).collect::<Vec<_>>());
         assert_eq!(help.code, 0, "{command}: {help:?}");
-        commands.extend(read_help(&command, &help.out, &mut facts));
+        commands.extend(read_help(&command, &help.stdout, &mut facts));
     }
 
-    let dir = Dir::new();
+    let dir = TestDir::new();
     let is_key = |key: &str| {
         // No key takes a float, so the agent only reads the file.
         let file = dir.file("agent.toml", &format!("{key} = 0.5\n"));
-        !program.run(&["--check", "--config", &file]).error.contains("unknown key")
+        !program.run(&["--check", "--config", &file]).stderr.contains("unknown key")
     };
     assert!(!is_key("no-such-key"), "the message for an unknown key has changed");
     let flags = facts.iter().filter_map(|fact| fact.strip_prefix("chronik-agent --"));
@@ -76,12 +76,12 @@ fn command_line(program: &Program) -> Facts {
 }
 
 /// Adds the facts in the short help of `command`, and returns its subcommands.
-fn read_help(command: &str, help: &str, facts: &mut Facts) -> Vec<String> {
+fn read_help(command: &str, help: &str, facts: &mut InterfaceFacts) -> Vec<String> {
     facts.insert(command.to_owned());
     let (_, help) = help.split_once("Usage: ").unwrap();
     let usage = help.lines().next().unwrap();
     let required = usage.split(' ').filter(|word| word.starts_with("--") && word.len() > 2);
-    facts.extend(required.map(|flag| demand(command, &format!("requires {flag}"))));
+    facts.extend(required.map(|flag| format_requirement(command, &format!("requires {flag}"))));
 
     let (mut subcommands, mut position) = (Vec::new(), 0);
     for entry in help_entries(help.split("\nExamples:").next().unwrap()) {
@@ -91,12 +91,14 @@ fn read_help(command: &str, help: &str, facts: &mut Facts) -> Vec<String> {
             let subject = format!("{command} {flag}");
             facts.extend(head[..at].strip_suffix(", ").map(|short| format!("{subject} is also {short}")));
             facts.extend(head.contains('<').then(|| format!("{subject} takes a value")));
-            facts.extend(head.contains(" <").then(|| demand(&subject, "requires a value")));
+            facts.extend(head.contains(" <").then(|| format_requirement(&subject, "requires a value")));
             subject
         } else if head.starts_with(['<', '[']) {
             position += 1;
             let name = format!("argument {position}");
-            facts.extend(head.starts_with('<').then(|| demand(command, &format!("requires {name}"))));
+            facts.extend(
+                head.starts_with('<').then(|| format_requirement(command, &format!("requires {name}"))),
+            );
             format!("{command} {name}")
         } else {
             subcommands.extend((head != "help").then(|| format!("{command} {head}")));
@@ -127,16 +129,16 @@ fn help_entries(help: &str) -> Vec<String> {
 }
 
 /// Scrapes an agent before and after it bootstraps with a peer, because many metrics have samples in only one state.
-fn metrics(program: &Program) -> Facts {
+fn metrics(program: &ReleaseBinary) -> InterfaceFacts {
     let (addrs, seeds) = addrs(2);
     let start = |addr: &str| {
         let flags = ["--bind", addr, "--node-name", addr, "--join", &seeds, "--bootstrap-expect", "2"];
-        program.launch(Dir::new(), &[&flags[..], &["--profile", "local"]].concat())
+        program.start_agent(TestDir::new(), &[&flags[..], &["--profile", "local"]].concat())
     };
     let agent = start(&addrs[0]);
     let mut page = agent.get("/metrics").body;
     let _peer = start(&addrs[1]);
-    within(Duration::from_secs(60), || {
+    poll_until(Duration::from_secs(60), || {
         agent.put("/v1/server", r#"{"server_id": "a", "has_state": false}"#);
         let later = agent.get("/metrics").body;
         let late =

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::facts::{Facts, breaks, demand};
+use super::facts::{InterfaceFacts, breaking_changes, format_requirement};
 
 /// Returns the document without its prose, with one path or schema per line.
 pub(super) fn print(document: &Value) -> String {
@@ -27,8 +27,9 @@ fn without_prose(value: &Value) -> Value {
     }
 }
 
-pub(super) fn facts(document: &Value) -> Facts {
-    let mut walk = Walk { document, is_request: true, open: Vec::new(), facts: Facts::new() };
+pub(super) fn facts(document: &Value) -> InterfaceFacts {
+    let mut walk =
+        OpenApiWalker { document, is_request: true, open: Vec::new(), facts: InterfaceFacts::new() };
     for (path, methods) in entries(&document["paths"]) {
         for (method, operation) in entries(methods) {
             walk.operation(&format!("{} {path}", method.to_uppercase()), operation);
@@ -37,26 +38,28 @@ pub(super) fn facts(document: &Value) -> Facts {
     walk.facts
 }
 
-struct Walk<'a> {
+struct OpenApiWalker<'a> {
     document: &'a Value,
     is_request: bool,
     /// The references that are being expanded, to stop at a recursive schema.
     open: Vec<&'a str>,
-    facts: Facts,
+    facts: InterfaceFacts,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> OpenApiWalker<'a> {
     fn operation(&mut self, route: &str, operation: &'a Value) {
         self.facts.extend([route.to_owned(), format!("{route} has the id {}", operation["operationId"])]);
         self.is_request = true;
         for parameter in items(&operation["parameters"]) {
             let name = format!("{} {}", text(&parameter["in"]), text(&parameter["name"]));
             self.schema(&format!("{route} {name}"), &parameter["schema"]);
-            self.facts
-                .extend((parameter["required"] == true).then(|| demand(route, &format!("requires {name}"))));
+            self.facts.extend(
+                (parameter["required"] == true)
+                    .then(|| format_requirement(route, &format!("requires {name}"))),
+            );
         }
         let body = &operation["requestBody"];
-        self.facts.extend((body["required"] == true).then(|| demand(route, "requires a body")));
+        self.facts.extend((body["required"] == true).then(|| format_requirement(route, "requires a body")));
         self.content(&format!("{route} body"), body);
         self.is_request = false;
         for (status, response) in entries(&operation["responses"]) {
@@ -83,7 +86,7 @@ impl<'a> Walk<'a> {
         }
         for kind in items(&schema["type"]).map(text).chain(schema["type"].as_str()) {
             self.facts.insert(match kind {
-                "null" if !self.is_request => demand(subject, "may be null"),
+                "null" if !self.is_request => format_requirement(subject, "may be null"),
                 _ => format!("{subject} has the type {kind}"),
             });
         }
@@ -92,7 +95,7 @@ impl<'a> Walk<'a> {
         self.facts.extend(schema.get("default").map(|value| format!("{subject} defaults to {value}")));
         for name in items(&schema["required"]).map(text) {
             self.facts.insert(if self.is_request {
-                demand(subject, &format!("requires {name}"))
+                format_requirement(subject, &format!("requires {name}"))
             } else {
                 format!("{subject} always has {name}")
             });
@@ -121,7 +124,7 @@ fn text(value: &Value) -> &str {
 }
 
 #[test]
-fn a_schema_change_is_judged_by_its_direction() {
+fn schema_compatibility_differs_for_requests_and_responses() {
     let document = |schema: Value| {
         let message = json!({"content": {"json": {"schema": {"$ref": "#/components/schemas/S"}}}});
         let operation = json!({"requestBody": message, "responses": {"200": message}});
@@ -131,13 +134,13 @@ fn a_schema_change_is_judged_by_its_direction() {
     let released = with_a(json!({"type": "string", "enum": ["on"]}));
 
     let grown = json!({"properties": {"a": {"type": "string", "enum": ["on", "off"]}, "b": {}}});
-    assert_eq!(breaks(&released, &document(grown)), [""; 0]);
+    assert_eq!(breaking_changes(&released, &document(grown)), [""; 0]);
     let required = json!({"properties": {"a": {"type": "string", "const": "on"}}, "required": ["a"]});
-    assert_eq!(breaks(&released, &document(required)), ["new: PUT /x body json $ ! requires a"]);
+    assert_eq!(breaking_changes(&released, &document(required)), ["new: PUT /x body json $ ! requires a"]);
     let nullable = with_a(json!({"type": ["string", "null"], "enum": ["on"]}));
-    assert_eq!(breaks(&released, &nullable), ["new: PUT /x 200 json $.a ! may be null"]);
+    assert_eq!(breaking_changes(&released, &nullable), ["new: PUT /x 200 json $.a ! may be null"]);
     assert_eq!(
-        breaks(&released, &with_a(json!({"type": "string", "enum": ["off"]}))),
+        breaking_changes(&released, &with_a(json!({"type": "string", "enum": ["off"]}))),
         [r#"removed: PUT /x 200 json $.a can be "on""#, r#"removed: PUT /x body json $.a can be "on""#]
     );
 }

@@ -18,7 +18,7 @@ use chronik_agent::{
     config::{self, Config, Host, LogFormat, Profile, flags, flags::Options},
     counters,
     gossip::{self, Gossip},
-    handle::{self, Handle, NotDone, Stopped, Unwritten},
+    handle::{self, Handle, HandleError, Stopped, Unwritten},
     http,
     machine::Machine,
     membership,
@@ -29,7 +29,7 @@ use chronik_agent::{
 use clap::ValueEnum;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::running::Dir;
+use crate::running::TestDir;
 
 macro_rules! assert_same_types {
     ($($old:ty = $new:ty),* $(,)?) => { $(assert_eq!(type_name::<$old>(), type_name::<$new>());)* };
@@ -39,21 +39,21 @@ macro_rules! assert_same_types {
 fn moved_items_keep_their_old_paths() {
     assert_same_types!(
         api::Counters = counters::Counters,
-        bootstrap::Record = bootstrap::FoundingRecord,
+        bootstrap::Record = bootstrap::BootstrapRecord,
         bootstrap::Timing = bootstrap::BallotTiming,
-        bootstrap::View = bootstrap::Sightings,
+        bootstrap::View = bootstrap::PeerView,
         cli::demo::DemoError = cli::DemoError,
         cli::exec::ExecError = cli::ExecError,
-        cli::keys::KeyFault = cli::KeyFault,
+        cli::keys::KeyInstallInputError = cli::KeyInstallInputError,
         flags::Flag = config::Flag,
-        gossip::FoundingNews = membership::FoundingNews,
+        gossip::BootstrapSummary = membership::BootstrapSummary,
         gossip::Metadata = membership::Metadata,
-        gossip::Stranger = wire::Stranger,
+        gossip::ForeignSender = wire::ForeignSender,
         snapshot::Counters = counters::Counters,
         snapshot::Founding = bootstrap::Status,
         snapshot::KeyState = wire::KeyState,
         snapshot::MemberKeys = wire::MemberKeys,
-        snapshot::Secrecy = wire::Secrecy,
+        snapshot::EncryptionStatus = wire::EncryptionStatus,
         snapshot::Server = bootstrap::Server,
         state_dir::NodeRecord = bootstrap::NodeRecord,
         transport::BindError = sockets::BindError,
@@ -67,24 +67,24 @@ fn moved_items_keep_their_old_paths() {
 }
 
 #[tokio::test]
-async fn the_gossip_sockets_are_bound_through_transport() {
+async fn gossip_sockets_can_be_bound_through_transport() {
     let sockets = transport::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
     assert_eq!(sockets.tcp.local_addr().unwrap(), sockets.addr);
 }
 
 #[test]
-fn a_configuration_is_built_from_flags_and_a_file_and_can_be_changed() {
-    let dir = Dir::new();
+fn config_can_be_built_from_flags_and_file_and_modified() {
+    let dir = TestDir::new();
     let mut options = Options::from_flags([("cluster", "blue"), ("state-dir", "state"), ("node-name", "a")]);
     options.config = Some(dir.file("agent.toml", "cluster = 'red'\nprofile = 'wan'\n").into());
-    let given: &flags::Given = options.get("cluster").unwrap();
+    let given: &flags::RawFlagValues = options.get("cluster").unwrap();
     assert_eq!((&given.values[..], &given.origin), (&["blue".to_owned()][..], &flags::Origin::Flag));
 
     let mut config = Config::load(options, &Host { variables: Vec::new(), ..Host::here() }).unwrap();
     assert_eq!((config.cluster.as_str(), config.profile.name()), ("blue", "wan"));
     config.bootstrap_expect = NonZeroU16::new(5);
     config.bind = SocketAddr::from(([127, 0, 0, 1], 1234));
-    assert_eq!(config.terms(), NonZeroU16::new(5).map(bootstrap::Terms::Count));
+    assert_eq!(config.terms(), NonZeroU16::new(5).map(bootstrap::FounderExpectation::Count));
     let plan = config.plan(&advertise::choose(None, config.bind, &[]));
     assert!(plan.contains("127.0.0.1:1234"), "{plan}");
 
@@ -94,19 +94,19 @@ fn a_configuration_is_built_from_flags_and_a_file_and_can_be_changed() {
 
 #[test]
 fn not_done_needs_no_type_argument_and_no_third_match_arm() {
-    async fn decide(handle: Handle) -> Result<Decision, NotDone> {
+    async fn decide(handle: Handle) -> Result<Decision, HandleError> {
         handle.decision().await
     }
-    let describe = |error: NotDone| match error {
-        NotDone::Stopped(_) => "stopped",
-        NotDone::Unwritten(_) => "unwritten",
+    let describe = |error: HandleError| match error {
+        HandleError::Stopped(_) => "stopped",
+        HandleError::Unwritten(_) => "unwritten",
     };
     assert_eq!([Stopped.into(), Unwritten(String::new()).into()].map(describe), ["stopped", "unwritten"]);
     let _ = decide;
 }
 
 #[test]
-fn former_functions_return_what_their_successors_do() {
+fn deprecated_functions_match_their_replacements() {
     let id = NodeId::generate(0x0102_0304_0506, [0xff; 10]);
     assert_eq!(id.to_string(), "01020304-0506-7fff-bfff-ffffffffffff");
     let key = || Key::new([7; 32].into());
@@ -116,18 +116,18 @@ fn former_functions_return_what_their_successors_do() {
     let conflict =
         bootstrap::Conflict { clusters: Vec::new(), duplicate: None, reasons: vec![reason.clone()] };
     assert_eq!(conflict.reasons(), [("key_was_copied", reason.to_string())]);
-    assert_eq!(serde_json::to_string(&api::founding::Forgotten::Everything).unwrap(), r#""everything""#);
+    assert_eq!(serde_json::to_string(&api::founding::ResetScope::Everything).unwrap(), r#""everything""#);
 }
 
 // The remaining items only have to compile with their released signatures.
 type Overridden = Result<ClusterId, OverrideRefused>;
 const _: fn(&mut Bootstrap, String, Instant) = Bootstrap::handle_unwritten;
 const _: fn(&mut Bootstrap, bootstrap::View, Instant) = Bootstrap::handle_view;
-const _: fn(&mut Bootstrap) -> Option<bootstrap::Unsaved> = Bootstrap::poll_persist;
+const _: fn(&mut Bootstrap) -> Option<bootstrap::UnsavedRecord> = Bootstrap::poll_persist;
 const _: fn(&Gossip) -> Vec<NodeId> = |gossip| gossip.heard_from().collect();
 const _: fn(&gossip::Metadata) -> Result<Vec<u8>, gossip::MetadataTooLarge> = gossip::Metadata::encode;
 const _: fn(&[u8]) -> Result<gossip::Metadata, gossip::MetadataError> = gossip::Metadata::decode;
-const _: fn(&Gossip) -> snapshot::Secrecy = snapshot::Secrecy::of;
+const _: fn(&Gossip) -> snapshot::EncryptionStatus = snapshot::EncryptionStatus::of;
 const _: fn(&mut Machine, &EstablishedReport, Instant) -> Result<(), ReportRefused> = Machine::established;
 const _: fn(&mut Machine, &BTreeSet<NodeId>, Instant) -> Overridden = Machine::override_founders;
 const _: fn(&mut Machine, String, Instant) = Machine::handle_unwritten;

@@ -13,11 +13,11 @@ use std::{
 
 use serde_json::{Value, json};
 
-use super::{Program, directories, facts::Facts, golden};
+use super::{ReleaseBinary, directories, facts::InterfaceFacts, golden};
 use crate::{
-    awaiting::within,
+    awaiting::poll_until,
     cluster::addrs,
-    running::{Agent, Dir, Response},
+    running::{AgentProcess, RawHttpResponse, TestDir},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,17 +30,17 @@ const RECORDED_ADDRS: [&str; 4] =
     ["127.0.43.1:4946", "127.0.43.2:4946", "127.0.43.3:4946", "127.0.43.4:4946"];
 
 /// File contents by name: the records of a state directory, and the gossip key file.
-type Files = BTreeMap<String, String>;
+type StateDirFiles = BTreeMap<String, String>;
 
 /// One test, because all fixtures use the same addresses.
 #[test]
-fn released_state_opens_whole_and_is_written_back_unchanged() {
+fn released_state_loads_and_is_written_back_unchanged() {
     for fixture in directories(&golden(FIXTURES)).iter().flat_map(|release| directories(release)) {
         let mut files = read_files(&fixture);
         let expected: Value = serde_json::from_str(&files.remove("expected.json").unwrap()).unwrap();
         let cluster = expected["self"]["cluster"].as_str().unwrap();
-        let (responses, written) = open(&Program::default(), &files, cluster);
-        let (mut expected_facts, mut actual_facts) = (Facts::new(), Facts::new());
+        let (responses, written) = open(&ReleaseBinary::default(), &files, cluster);
+        let (mut expected_facts, mut actual_facts) = (InterfaceFacts::new(), InterfaceFacts::new());
         leaves("", &expected, &mut expected_facts);
         leaves("", &responses, &mut actual_facts);
         let lost: Vec<_> = expected_facts.difference(&actual_facts).collect();
@@ -54,10 +54,10 @@ fn released_state_opens_whole_and_is_written_back_unchanged() {
 }
 
 #[test]
-fn new_state_has_the_layout_that_the_rollback_release_reads() {
+fn new_state_is_readable_by_rollback_release() {
     let released = directories(&golden(FIXTURES).join(ROLLBACK_RELEASE));
     let released: Vec<_> = released.iter().map(|fixture| read_files(fixture)).collect();
-    let stages = life_cycle(&Program::default(), &addrs(4).0);
+    let stages = life_cycle(&ReleaseBinary::default(), &addrs(4).0);
     let (released, current) = (layout(&released), layout(stages.values()));
     assert!(current.contains("node.json.founding.notes.last_start.number is a number"), "{current:#?}");
     // The release also reads these values, although no fixture has them.
@@ -66,7 +66,7 @@ fn new_state_has_the_layout_that_the_rollback_release_reads() {
     assert!(unknown.is_empty(), "{ROLLBACK_RELEASE} would refuse {unknown:#?}");
 }
 
-pub(super) fn record(program: &Program, release: &str) {
+pub(super) fn record(program: &ReleaseBinary, release: &str) {
     for (stage, files) in life_cycle(program, &RECORDED_ADDRS.map(str::to_owned)) {
         let cluster = body(&files["node.json"])["founding"]["cluster_name"].clone();
         let (responses, _) = open(program, &files, cluster.as_str().unwrap_or("chronik"));
@@ -79,11 +79,11 @@ pub(super) fn record(program: &Program, release: &str) {
 
 /// Starts an agent on a copy of `files` and waits until it has contacted every stored peer. Returns what it says about its
 /// state, and the files that it leaves behind.
-fn open(program: &Program, files: &Files, cluster: &str) -> (Value, Files) {
-    let dir = Dir::new();
+fn open(program: &ReleaseBinary, files: &StateDirFiles, cluster: &str) -> (Value, StateDirFiles) {
+    let dir = TestDir::new();
     fs::create_dir(dir.0.join("state")).unwrap();
     for (name, text) in files {
-        dir.private(&if name == "key" { name.clone() } else { format!("state/{name}") }, text);
+        dir.private_file(&if name == "key" { name.clone() } else { format!("state/{name}") }, text);
     }
     let peers = files.get("peers.json").map_or(json!([]), |file| body(file));
     let listen = |peer: &Value| {
@@ -95,7 +95,7 @@ fn open(program: &Program, files: &Files, cluster: &str) -> (Value, Files) {
     let peers: Vec<_> = peers.as_array().unwrap().iter().map(listen).collect();
     let agent = start(program, &Rc::new(dir), "n3", RECORDED_ADDRS[2], &["--cluster", cluster]);
     for (tcp, udp) in &peers {
-        within(TIMEOUT, || {
+        poll_until(TIMEOUT, || {
             let contact = tcp.accept().map(drop).or_else(|_| udp.recv(&mut [0; 2048]).map(drop));
             contact.map_err(|_| format!("the stored peer {:?} was not contacted", tcp.local_addr()))
         });
@@ -108,7 +108,7 @@ fn open(program: &Program, files: &Files, cluster: &str) -> (Value, Files) {
             "has_state": true,
             "cluster_id": notes["cluster_id"],
         });
-        succeed(&agent.put("/v1/server", &heartbeat.to_string()));
+        assert_success(&agent.put("/v1/server", &heartbeat.to_string()));
     }
     let (myself, mut bootstrap) = (agent.get("/v1/self").json(), status(&agent));
     bootstrap.as_object_mut().unwrap().retain(|field, _| !["index", "reasons"].contains(&field.as_str()));
@@ -121,11 +121,11 @@ fn open(program: &Program, files: &Files, cluster: &str) -> (Value, Files) {
 }
 
 /// Takes agents through the stages that add something to a record, and returns the files of node `n3` after each stage.
-fn life_cycle(program: &Program, addrs: &[String]) -> BTreeMap<&'static str, Files> {
-    let key = program.run(&["keygen"]).out + &program.run(&["keygen"]).out;
+fn life_cycle(program: &ReleaseBinary, addrs: &[String]) -> BTreeMap<&'static str, StateDirFiles> {
+    let key = program.run(&["keygen"]).stdout + &program.run(&["keygen"]).stdout;
     let new_dir = || {
-        let dir = Dir::new();
-        dir.private("key", &key);
+        let dir = TestDir::new();
+        dir.private_file("key", &key);
         Rc::new(dir)
     };
     let mut stages = BTreeMap::new();
@@ -134,8 +134,8 @@ fn life_cycle(program: &Program, addrs: &[String]) -> BTreeMap<&'static str, Fil
     stages.insert("new", saved(&alone.dir));
     bootstrap_alone(&alone);
     stages.insert("overridden", saved(&alone.dir));
-    succeed(&alone.post("/v1/bootstrap/reset", r#"{"i_will_lose_data": true}"#));
-    stages.insert("reset", await_files(&alone.dir, |files| has_knowledge(files, "retired")));
+    assert_success(&alone.post("/v1/bootstrap/reset", r#"{"i_will_lose_data": true}"#));
+    stages.insert("reset", await_files(&alone.dir, |files| has_replicated_state(files, "retired")));
     drop(alone);
 
     let join = ["--join", &addrs[..3].join(",")];
@@ -143,10 +143,10 @@ fn life_cycle(program: &Program, addrs: &[String]) -> BTreeMap<&'static str, Fil
     let dir = agents[2].dir.clone();
     for (n, agent) in agents.iter().enumerate() {
         let report = json!({"server_id": format!("server-{n}"), "has_state": false, "once": true});
-        succeed(&agent.put("/v1/server", &report.to_string()));
+        assert_success(&agent.put("/v1/server", &report.to_string()));
         await_bootstrap(agent);
     }
-    let has_voted = |files: &Files| !body(&files["node.json"])["founding"]["accepted"].is_null();
+    let has_voted = |files: &StateDirFiles| !body(&files["node.json"])["founding"]["accepted"].is_null();
     stages.insert(
         "bootstrapped",
         await_files(&dir, |files| has_voted(files) && files.contains_key("peers.json")),
@@ -157,82 +157,82 @@ fn life_cycle(program: &Program, addrs: &[String]) -> BTreeMap<&'static str, Fil
         let id = format!("server-{n}");
         let report =
             json!({"server_id": id, "has_state": true, "cluster_id": cluster_id, "starts": 2, "once": true});
-        succeed(&agent.put("/v1/server", &report.to_string()));
+        assert_success(&agent.put("/v1/server", &report.to_string()));
         let voters = [1, 2, 3].map(|ordinal| json!({"ordinal": ordinal}));
         let group = json!({"cluster_id": cluster_id, "config_index": 7, "voters": voters});
-        succeed(&agent.put("/v1/bootstrap/established", &group.to_string()));
+        assert_success(&agent.put("/v1/bootstrap/established", &group.to_string()));
     }
-    forget_an_observer(&agents[2], start(program, &new_dir(), "observer", &addrs[3], &join));
-    stages.insert("established", await_files(&dir, |files| has_knowledge(files, "words")));
+    forget_observer(&agents[2], start(program, &new_dir(), "observer", &addrs[3], &join));
+    stages.insert("established", await_files(&dir, |files| has_replicated_state(files, "words")));
     drop(agents);
 
     bootstrap_alone(&start(program, &dir, "n3", &addrs[2], &["--cluster", "other"]));
-    let is_shelved = |files: &Files| body(&files["node.json"])["founding"]["shelved"] != json!({});
+    let is_shelved = |files: &StateDirFiles| body(&files["node.json"])["founding"]["shelved"] != json!({});
     stages.insert("renamed", await_files(&dir, is_shelved));
     stages
 }
 
-fn start(program: &Program, dir: &Rc<Dir>, name: &str, addr: &str, flags: &[&str]) -> Agent {
+fn start(program: &ReleaseBinary, dir: &Rc<TestDir>, name: &str, addr: &str, flags: &[&str]) -> AgentProcess {
     let own = ["--node-name", name, "--bind", addr, "--endpoint", "raft=:5001", "--tag", "zone=a"];
     let common = ["--encrypt-key-file", "DIR/key", "--profile", "local"];
     let role = if name == "observer" { ["--role", "observer"] } else { ["--bootstrap-expect", "3"] };
-    program.launch(dir.clone(), &[&own[..], &common, &role, flags].concat())
+    program.start_agent(dir.clone(), &[&own[..], &common, &role, flags].concat())
 }
 
-fn bootstrap_alone(agent: &Agent) {
+fn bootstrap_alone(agent: &AgentProcess) {
     let id = agent.get("/v1/self").json()["id"].clone();
-    succeed(&agent.post("/v1/bootstrap/override", &json!({"founders": [id]}).to_string()));
+    assert_success(&agent.post("/v1/bootstrap/override", &json!({"founders": [id]}).to_string()));
     await_bootstrap(agent);
 }
 
-fn forget_an_observer(agent: &Agent, mut observer: Agent) {
+fn forget_observer(agent: &AgentProcess, mut observer: AgentProcess) {
     let id = observer.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
-    within(TIMEOUT, || {
+    poll_until(TIMEOUT, || {
         agent.get("/v1/members").body.contains(&id).then_some(()).ok_or("not joined".to_owned())
     });
     observer.signal("TERM");
-    observer.wait_for_end();
-    within(TIMEOUT, || {
+    observer.wait_for_exit();
+    poll_until(TIMEOUT, || {
         let response = agent.send(&format!("DELETE /v1/members/{id} HTTP/1.1\r\nHost: localhost\r\n"), "");
         if response.status() < 300 { Ok(()) } else { Err(response.body) }
     });
 }
 
 #[track_caller]
-fn succeed(response: &Response) {
+fn assert_success(response: &RawHttpResponse) {
     assert!(response.status() < 300, "{}", response.body);
 }
 
-fn status(agent: &Agent) -> Value {
+fn status(agent: &AgentProcess) -> Value {
     agent.get("/v1/bootstrap?look=true").json()
 }
 
 /// Polls as a server does, so that the agent records the answer.
 #[track_caller]
-fn await_bootstrap(agent: &Agent) {
-    within(TIMEOUT, || {
+fn await_bootstrap(agent: &AgentProcess) {
+    poll_until(TIMEOUT, || {
         let status = agent.get("/v1/bootstrap").json();
         if status["decision"] == "bootstrap" { Ok(()) } else { Err(status.to_string()) }
     });
 }
 
 #[track_caller]
-fn await_files(dir: &Dir, is_ready: impl Fn(&Files) -> bool) -> Files {
-    within(TIMEOUT, || Some(saved(dir)).filter(&is_ready).ok_or_else(|| format!("{:?}", saved(dir)))).0
+fn await_files(dir: &TestDir, is_ready: impl Fn(&StateDirFiles) -> bool) -> StateDirFiles {
+    poll_until(TIMEOUT, || Some(saved(dir)).filter(&is_ready).ok_or_else(|| format!("{:?}", saved(dir)))).0
 }
 
-fn has_knowledge(files: &Files, part: &str) -> bool {
+fn has_replicated_state(files: &StateDirFiles, part: &str) -> bool {
     body(&files["node.json"])["founding"]["knowledge"][part] != json!({})
 }
 
-fn saved(dir: &Dir) -> Files {
+fn saved(dir: &TestDir) -> StateDirFiles {
     let paths = [("node.json", "state/node.json"), ("peers.json", "state/peers.json"), ("key", "key")];
     let read =
         |(name, path): (&str, &str)| Some((name.to_owned(), fs::read_to_string(dir.0.join(path)).ok()?));
     paths.into_iter().filter_map(read).collect()
 }
 
-fn read_files(fixture: &Path) -> Files {
+fn read_files(fixture: &Path) -> StateDirFiles {
     let entries = fs::read_dir(fixture).unwrap().map(Result::unwrap);
     let read = |file: fs::DirEntry| {
         (file.file_name().into_string().unwrap(), fs::read_to_string(file.path()).unwrap())
@@ -248,7 +248,7 @@ fn body(record: &str) -> Value {
 }
 
 /// Adds each scalar in `value` with its path.
-fn leaves(path: &str, value: &Value, found: &mut Facts) {
+fn leaves(path: &str, value: &Value, found: &mut InterfaceFacts) {
     if let Some(fields) = value.as_object() {
         fields.iter().for_each(|(key, value)| leaves(&format!("{path}.{key}"), value, found));
     } else if let Some(items) = value.as_array() {
@@ -260,8 +260,8 @@ fn leaves(path: &str, value: &Value, found: &mut Facts) {
 }
 
 /// Returns the fields, types and enum values in the records of these directories, without ids, keys and numbers.
-fn layout<'a>(directories: impl IntoIterator<Item = &'a Files>) -> Facts {
-    fn add(path: &str, value: &Value, found: &mut Facts) {
+fn layout<'a>(directories: impl IntoIterator<Item = &'a StateDirFiles>) -> InterfaceFacts {
+    fn add(path: &str, value: &Value, found: &mut InterfaceFacts) {
         let is_word = |text: &str| text.chars().all(|c| c.is_ascii_lowercase() || c == '_');
         let is_id = |text: &str| text.parse::<uuid::Uuid>().is_ok();
         found.insert(path.to_owned());
@@ -277,7 +277,7 @@ fn layout<'a>(directories: impl IntoIterator<Item = &'a Files>) -> Facts {
             Value::Null => {}
         }
     }
-    let mut found = Facts::new();
+    let mut found = InterfaceFacts::new();
     for (name, text) in directories.into_iter().flatten() {
         if ["node.json", "peers.json"].contains(&name.as_str()) {
             add(name, &body(text), &mut found);

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use super::world::FoundingWorld;
+use super::world::BootstrapSimulation;
 use crate::share;
 
 const SEEDS: u64 = 1_000;
 
 /// Runs `scenario` under each of `seeds` seeds, or the share of them that this run takes.
-fn run_seeds(seeds: u64, scenario: impl Fn(&mut FoundingWorld)) {
-    for seed in 0..share::of(seeds) {
-        let mut world = FoundingWorld::new(seed);
+fn run_seeds(seeds: u64, scenario: impl Fn(&mut BootstrapSimulation)) {
+    for seed in 0..share::scaled(seeds) {
+        let mut world = BootstrapSimulation::new(seed);
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| scenario(&mut world)));
         assert!(outcome.is_ok(), "seed {seed}");
     }
@@ -23,37 +23,42 @@ fn seconds(seconds: u64) -> Duration {
 }
 
 /// Asserts that exactly one cluster was bootstrapped and that no running server is still waiting.
-fn assert_founded(world: &FoundingWorld) {
+fn assert_bootstrapped(world: &BootstrapSimulation) {
     let reasons: Vec<_> = (0..world.servers.len()).map(|server| world.reasons(server)).collect();
-    assert_eq!(world.told.len(), 1, "foundings: {:?}, waiting: {reasons:?}", world.told);
+    assert_eq!(
+        world.decided_clusters.len(),
+        1,
+        "foundings: {:?}, waiting: {reasons:?}",
+        world.decided_clusters
+    );
     assert!(!world.decisions().contains("wait"), "waiting: {reasons:?}");
 }
 
 #[test]
-fn three_servers_found_one_cluster() {
+fn three_servers_bootstrap_one_cluster() {
     run_seeds(SEEDS, |world| {
         world.add_all(&[3; 3]);
         world.run(seconds(8));
-        assert_founded(world);
+        assert_bootstrapped(world);
         assert_eq!(world.decisions(), ["bootstrap"].into());
     });
 }
 
 #[test]
-fn more_servers_than_expected_found_one_cluster_and_the_rest_joins() {
+fn surplus_servers_join_single_bootstrapped_cluster() {
     run_seeds(SEEDS / 4, |world| {
         world.add_all(&[3; 5]);
         world.run(seconds(30));
-        assert_founded(world);
+        assert_bootstrapped(world);
         assert_eq!(world.decisions(), ["bootstrap", "join"].into());
-        let founders = world.told.values().next().unwrap();
+        let founders = world.decided_clusters.values().next().unwrap();
         let zones = |zone| founders.iter().filter(|f| f.name.as_str().ends_with(zone)).count();
         assert!(zones("1") + zones("3") >= 1, "founders are spread over the zones");
     });
 }
 
 #[test]
-fn after_any_chaos_thirty_quiet_seconds_found_one_cluster() {
+fn one_cluster_bootstraps_within_30_seconds_after_faults() {
     run_seeds(SEEDS, |world| {
         let expect = world.rng.random_range(2..=3);
         let count = usize::from(world.rng.random_range(expect..=2 * expect - 1));
@@ -86,12 +91,12 @@ fn after_any_chaos_thirty_quiet_seconds_found_one_cluster() {
             }
         }
         world.run(seconds(30));
-        assert_founded(world);
+        assert_bootstrapped(world);
     });
 }
 
 #[test]
-fn a_founder_that_dies_in_the_middle_does_not_block_the_others() {
+fn founder_crash_during_bootstrap_does_not_block_others() {
     run_seeds(SEEDS, |world| {
         world.add_all(&[3; 4]);
         let moment = world.rng.random_range(900..1_800);
@@ -99,41 +104,41 @@ fn a_founder_that_dies_in_the_middle_does_not_block_the_others() {
         let victim = world.rng.random_range(0..4);
         world.kill(victim);
         world.run(seconds(30));
-        assert_founded(world);
+        assert_bootstrapped(world);
     });
 }
 
 #[test]
-fn twice_as_many_servers_as_expected_are_refused() {
+fn twice_the_expected_servers_blocks_bootstrap() {
     run_seeds(SEEDS / 4, |world| {
         world.add_all(&[3; 6]);
         world.run(seconds(30));
-        assert!(world.told.is_empty());
+        assert!(world.decided_clusters.is_empty());
         assert_eq!(world.reasons(0), ["too_many_servers"]);
     });
 }
 
 #[test]
-fn different_expects_wait_until_they_agree() {
+fn differing_bootstrap_expect_waits_until_fixed() {
     run_seeds(SEEDS / 4, |world| {
         world.add_all(&[3, 3, 2]);
         world.run(seconds(20));
-        assert!(world.told.is_empty());
+        assert!(world.decided_clusters.is_empty());
         assert!((0..3).all(|server| world.reasons(server).contains(&"expect_mismatch")));
         world.change_expect(2, 3);
         world.run(seconds(30));
-        assert_founded(world);
+        assert_bootstrapped(world);
     });
 }
 
 #[test]
-fn two_halves_that_never_met_found_twice_and_say_so_once_they_meet() {
+fn isolated_halves_bootstrap_twice_and_report_split_brain() {
     // A count cannot prevent this; a provider that lists all six can, and so can named founders.
     run_seeds(SEEDS / 10, |world| {
         world.add_all(&[3; 6]);
         (3..6).for_each(|server| world.servers[server].side = 1);
         world.run(seconds(20));
-        let foundings: Vec<_> = world.told.values().collect();
+        let foundings: Vec<_> = world.decided_clusters.values().collect();
         assert_eq!(foundings.len(), 2);
         assert!(foundings[0].iter().all(|founder| !foundings[1].contains(founder)));
         (3..6).for_each(|server| world.servers[server].side = 0);

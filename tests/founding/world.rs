@@ -7,8 +7,9 @@ use std::{
 
 use chronik_agent::{
     bootstrap::{
-        Admission, Attestation, BallotTiming, Bootstrap, ClusterId, Config, Contact, Counted, Decision,
-        Entry, Founder, FoundingRecord, Message, Outgoing, SeedGate, Sighting, Sightings, Terms, Words,
+        Attestation, BallotTiming, Bootstrap, BootstrapPolicy, BootstrapRecord, ClusterId, Config, Contact,
+        Decision, DirectiveScope, Electorate, Founder, FounderExpectation, Message, Outgoing, PeerView,
+        PeerViewEntry, SeedGate, ServerJoinMethod,
     },
     node::{NodeId, Role},
     signing::NodeKey,
@@ -19,17 +20,17 @@ use zeroize::Zeroizing;
 use crate::awaiting;
 
 /// Interval at which each state machine receives the gossip view.
-const GOSSIP: Duration = Duration::from_millis(200);
+const GOSSIP_INTERVAL: Duration = Duration::from_millis(200);
 /// Time without contact after which gossip considers a node failed.
-const DETECTION: Duration = Duration::from_secs(2);
+const DETECTION_TIME: Duration = Duration::from_secs(2);
 
 /// A simulated server: its state machine, if running, and its disk.
-pub(crate) struct Server {
+pub(crate) struct SimulatedFounder {
     pub(crate) machine: Option<Bootstrap>,
-    disk: FoundingRecord,
+    disk: BootstrapRecord,
     expect: u16,
     /// The last observed state of each peer.
-    seen: BTreeMap<NodeId, Heard>,
+    seen: BTreeMap<NodeId, PeerObservation>,
     /// Side of a network partition. Only servers on the same side can communicate.
     pub(crate) side: u8,
     /// Whether all outgoing messages are dropped. Incoming messages still arrive.
@@ -37,34 +38,34 @@ pub(crate) struct Server {
 }
 
 /// A peer's last observed state, and when it was observed.
-struct Heard {
-    sighting: Sighting,
+struct PeerObservation {
+    sighting: PeerViewEntry,
     at: Instant,
 }
 
-enum Event {
+enum BootstrapSimEvent {
     Deliver { from: NodeId, message: Message },
     Timeout,
     Gossip,
 }
 
 /// All simulated servers, their network, and every cluster that has appeared in a decision.
-pub(crate) struct FoundingWorld {
+pub(crate) struct BootstrapSimulation {
     pub(crate) now: Instant,
     pub(crate) rng: StdRng,
-    pub(crate) servers: Vec<Server>,
+    pub(crate) servers: Vec<SimulatedFounder>,
     /// Pending events and their servers, ordered by time and then by sequence number.
-    queue: BTreeMap<(Instant, u64), (usize, Event)>,
+    queue: BTreeMap<(Instant, u64), (usize, BootstrapSimEvent)>,
     events: u64,
     /// Percentage of messages that are lost.
     pub(crate) loss: u32,
     /// Probability per thousand of a crash just before a disk write, and again just after it.
     pub(crate) crashes: u32,
     /// Every cluster that has appeared in a decision, with its founders.
-    pub(crate) told: BTreeMap<ClusterId, Vec<Founder>>,
+    pub(crate) decided_clusters: BTreeMap<ClusterId, Vec<Founder>>,
 }
 
-impl FoundingWorld {
+impl BootstrapSimulation {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             now: awaiting::now(),
@@ -74,7 +75,7 @@ impl FoundingWorld {
             events: 0,
             loss: 10,
             crashes: 0,
-            told: BTreeMap::new(),
+            decided_clusters: BTreeMap::new(),
         }
     }
 
@@ -89,8 +90,8 @@ impl FoundingWorld {
     }
 
     fn add(&mut self, expect: u16) {
-        let disk = FoundingRecord::blank(self.fresh_key());
-        self.servers.push(Server {
+        let disk = BootstrapRecord::blank(self.fresh_key());
+        self.servers.push(SimulatedFounder {
             machine: None,
             disk,
             expect,
@@ -120,17 +121,17 @@ impl FoundingWorld {
             addr: founder.addr,
             endpoints: founder.endpoints,
             zone: Some(format!("zone-{}", server % 2)),
-            terms: Some(Terms::Count(self.servers[server].expect.try_into().unwrap())),
-            admission: Admission::Found,
-            entry: Entry::Free,
+            terms: Some(FounderExpectation::Count(self.servers[server].expect.try_into().unwrap())),
+            admission: BootstrapPolicy::Found,
+            entry: ServerJoinMethod::Free,
             seed_gate: SeedGate::Patient,
-            words: Words::Here,
+            words: DirectiveScope::Here,
             timing: BallotTiming::LAN,
         };
         let rng = StdRng::seed_from_u64(self.rng.random());
         let node = &mut self.servers[server];
         node.machine = Some(Bootstrap::new(config, node.disk.clone(), self.now, rng));
-        self.schedule(server, Duration::ZERO, Event::Gossip);
+        self.schedule(server, Duration::ZERO, BootstrapSimEvent::Gossip);
         self.drain(server);
     }
 
@@ -142,7 +143,7 @@ impl FoundingWorld {
     /// Kills a server, wipes its disk and restarts it with a new id.
     pub(crate) fn wipe(&mut self, server: usize) {
         self.kill(server);
-        self.servers[server].disk = FoundingRecord::blank(self.fresh_key());
+        self.servers[server].disk = BootstrapRecord::blank(self.fresh_key());
         self.servers[server].seen.clear();
         self.start(server);
     }
@@ -153,7 +154,7 @@ impl FoundingWorld {
         self.start(server);
     }
 
-    fn schedule(&mut self, server: usize, after: Duration, event: Event) {
+    fn schedule(&mut self, server: usize, after: Duration, event: BootstrapSimEvent) {
         self.events += 1;
         self.queue.insert((self.now + after, self.events), (server, event));
     }
@@ -169,20 +170,22 @@ impl FoundingWorld {
         self.now = end;
     }
 
-    fn handle(&mut self, server: usize, event: Event) {
+    fn handle(&mut self, server: usize, event: BootstrapSimEvent) {
         let now = self.now;
         if self.servers[server].machine.is_none() {
             return;
         }
         match event {
-            Event::Gossip => {
+            BootstrapSimEvent::Gossip => {
                 let view = self.view(server);
                 self.machine(server).handle_sightings(view, now);
                 let jitter = Duration::from_millis(self.rng.random_range(0..50));
-                self.schedule(server, GOSSIP + jitter, Event::Gossip);
+                self.schedule(server, GOSSIP_INTERVAL + jitter, BootstrapSimEvent::Gossip);
             }
-            Event::Deliver { from, message } => self.machine(server).handle_message(from, &message, now),
-            Event::Timeout => self.machine(server).handle_timeout(now),
+            BootstrapSimEvent::Deliver { from, message } => {
+                self.machine(server).handle_message(from, &message, now)
+            }
+            BootstrapSimEvent::Timeout => self.machine(server).handle_timeout(now),
         }
         self.drain(server);
     }
@@ -197,7 +200,7 @@ impl FoundingWorld {
     }
 
     /// Returns the server's current gossip view, in which all connected peers have just been heard from.
-    fn view(&mut self, server: usize) -> Sightings {
+    fn view(&mut self, server: usize) -> PeerView {
         for other in 0..self.servers.len() {
             let founder = self.founder(other);
             let zone = Some(format!("zone-{}", other % 2));
@@ -206,7 +209,7 @@ impl FoundingWorld {
                 continue;
             };
             if self.is_connected(other, server) {
-                let sighting = Sighting {
+                let entry = PeerViewEntry {
                     founder,
                     zone,
                     role: Role::Server,
@@ -218,18 +221,18 @@ impl FoundingWorld {
                     knowledge: machine.knowledge(),
                 };
                 let id = node.disk.node_id();
-                self.servers[server].seen.insert(id, Heard { sighting, at: self.now });
+                self.servers[server].seen.insert(id, PeerObservation { sighting: entry, at: self.now });
             }
         }
         let seen = &mut self.servers[server].seen;
         for heard in seen.values_mut() {
-            if heard.at + DETECTION < self.now {
+            if heard.at + DETECTION_TIME < self.now {
                 heard.sighting.contact = Contact::Remembered;
             }
         }
-        Sightings {
+        PeerView {
             nodes: seen.iter().map(|(id, heard)| (*id, heard.sighting.clone())).collect(),
-            counted: Counted {
+            counted: Electorate {
                 ids: seen.iter().map(|(id, heard)| (*id, heard.sighting.founder.addr)).collect(),
                 silent: BTreeSet::new(),
             },
@@ -269,14 +272,14 @@ impl FoundingWorld {
                     self.schedule(
                         to,
                         Duration::from_millis(delay),
-                        Event::Deliver { from, message: message.clone() },
+                        BootstrapSimEvent::Deliver { from, message: message.clone() },
                     );
                 }
             }
         }
         if let Some(at) = self.machine(server).poll_timeout() {
             assert!(at > now, "a timeout that is due already was not served");
-            self.schedule(server, at - now, Event::Timeout);
+            self.schedule(server, at - now, BootstrapSimEvent::Timeout);
         }
         self.check_decision(server);
     }
@@ -288,13 +291,13 @@ impl FoundingWorld {
             Decision::Conflict(conflict) => {
                 let clusters = conflict.clusters.clone();
                 for id in clusters {
-                    self.told.entry(id).or_default();
+                    self.decided_clusters.entry(id).or_default();
                 }
                 return;
             }
             Decision::Bootstrap(group) | Decision::Resume(group) | Decision::Join(group) => group.clone(),
         };
-        let founders = self.told.entry(group.cluster_id).or_default();
+        let founders = self.decided_clusters.entry(group.cluster_id).or_default();
         if founders.is_empty() {
             founders.clone_from(&group.founders);
         }

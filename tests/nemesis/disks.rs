@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-use crate::{history::Counted, program::Part};
+use crate::{history::StartCounter, program::FaultTarget};
 
 /// Size of an agent's disk.
 const AGENT_SIZE: &str = "4m";
@@ -15,31 +15,31 @@ const AGENT_SIZE: &str = "4m";
 const SERVER_SIZE: &str = "220m";
 
 /// Name of the marker file in a state directory that was copied from another host.
-const COPY: &str = "copy-of-another";
+const COPY_MARKER: &str = "copy-of-another";
 
 /// The disks of a host.
 #[derive(Debug)]
-pub(crate) struct Disks {
+pub(crate) struct HostDisks {
     root: PathBuf,
 }
 
 /// A fault that destroyed the contents of a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Act {
+pub(crate) struct DiskFault {
     pub(crate) at: u64,
     pub(crate) host: usize,
     /// The affected directory; never `Both`, since each directory gets its own entry.
-    pub(crate) part: Part,
-    pub(crate) what: What,
+    pub(crate) part: FaultTarget,
+    pub(crate) kind: DiskFaultKind,
     /// True if the server's directory held data of etcd.
     pub(crate) held_data: bool,
     /// The last start that the server's directory showed.
-    pub(crate) counted: Option<Counted>,
+    pub(crate) last_start: Option<StartCounter>,
 }
 
 /// The way in which a directory's contents were lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum What {
+pub(crate) enum DiskFaultKind {
     Wiped,
     /// Replaced by an earlier backup of itself.
     RolledBack {
@@ -51,7 +51,7 @@ pub(crate) enum What {
     },
 }
 
-impl Disks {
+impl HostDisks {
     pub(crate) fn mount(root: &Path) -> Self {
         for (name, size) in [("agent", AGENT_SIZE), ("server", SERVER_SIZE)] {
             let dir = root.join(name);
@@ -77,29 +77,29 @@ impl Disks {
     }
 
     /// The last start that the server's data shows.
-    pub(crate) fn last_start(&self) -> Option<Counted> {
+    pub(crate) fn last_start(&self) -> Option<StartCounter> {
         let read = |name: &str| fs::read_to_string(self.data().join(name)).ok();
         let number = read(".chronik-server-starts")?.lines().next()?.parse().ok()?;
-        Some(Counted { server: read(".chronik-server-id")?.trim().to_owned(), number })
+        Some(StartCounter { server: read(".chronik-server-id")?.trim().to_owned(), number })
     }
 
-    fn dir(&self, part: Part) -> PathBuf {
-        if part == Part::Agent { self.state() } else { self.data() }
+    fn dir(&self, part: FaultTarget) -> PathBuf {
+        if part == FaultTarget::Agent { self.state() } else { self.data() }
     }
 
-    pub(crate) fn wipe(&self, part: Part) {
+    pub(crate) fn wipe(&self, part: FaultTarget) {
         fs::remove_dir_all(self.dir(part)).ok();
     }
 
     /// Makes a backup outside the small disks.
-    pub(crate) fn back_up(&self, part: Part, name: &str) {
+    pub(crate) fn back_up(&self, part: FaultTarget, name: &str) {
         let copy = self.root.join(name);
         fs::remove_dir_all(&copy).ok();
         copy_tree(&self.dir(part), &copy).unwrap();
     }
 
     /// Replaces a directory with a backup, freeing disk space first.
-    pub(crate) fn restore(&self, part: Part, name: &str) -> io::Result<()> {
+    pub(crate) fn restore(&self, part: FaultTarget, name: &str) -> io::Result<()> {
         self.wipe(part);
         self.free(part);
         let copied = copy_tree(&self.root.join(name), &self.dir(part));
@@ -110,31 +110,31 @@ impl Disks {
     /// Replaces this host's agent state with another host's. The copy gets a marker file, which survives backup and
     /// restore.
     pub(crate) fn take_state_of(&self, other: &Self) -> io::Result<()> {
-        self.wipe(Part::Agent);
-        self.free(Part::Agent);
+        self.wipe(FaultTarget::Agent);
+        self.free(FaultTarget::Agent);
         copy_tree(&other.state(), &self.state())?;
-        fs::write(self.state().join(COPY), "")
+        fs::write(self.state().join(COPY_MARKER), "")
     }
 
     /// True if another agent's state is here.
     pub(crate) fn has_copied_state(&self) -> bool {
-        self.state().join(COPY).exists()
+        self.state().join(COPY_MARKER).exists()
     }
 
     /// Fills the disk completely.
-    pub(crate) fn fill(&self, part: Part) {
+    pub(crate) fn fill(&self, part: FaultTarget) {
         let mut filler = fs::File::create(self.filler(part)).unwrap();
         for size in [1 << 20, 1 << 12] {
             while filler.write_all(&vec![0; size]).is_ok() {}
         }
     }
 
-    pub(crate) fn free(&self, part: Part) {
+    pub(crate) fn free(&self, part: FaultTarget) {
         fs::remove_file(self.filler(part)).ok();
     }
 
-    fn filler(&self, part: Part) -> PathBuf {
-        self.root.join(if part == Part::Agent { "agent/filler" } else { "server/filler" })
+    fn filler(&self, part: FaultTarget) -> PathBuf {
+        self.root.join(if part == FaultTarget::Agent { "agent/filler" } else { "server/filler" })
     }
 }
 

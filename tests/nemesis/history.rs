@@ -10,39 +10,39 @@ use std::{
 
 use serde_json::Value;
 
-use crate::{awaiting::now, http::ask_agent};
+use crate::{awaiting::now, http::request_agent};
 
 /// Interval between polls of one agent.
-const LOOK_EVERY: Duration = Duration::from_millis(150);
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
 
 /// Something that was seen or done, and when.
 #[derive(Debug, Clone)]
-pub(crate) struct Event {
+pub(crate) struct HistoryEvent {
     /// Milliseconds since the program began.
     pub(crate) at: u64,
     pub(crate) host: usize,
-    pub(crate) what: Seen,
+    pub(crate) kind: HistoryEventKind,
 }
 
 /// An observation of a host, or an action on it.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Seen {
+pub(crate) enum HistoryEventKind {
     /// The agent's response changed.
-    Said(Box<Said>),
+    Status(Box<PolledStatus>),
     /// Its agent does not answer.
-    Silent,
+    Unresponsive,
     /// A server was started by `exec`.
-    Started(Start),
+    Started(ServerStartRecord),
     /// A process exited unexpectedly: its exit status and the last line of its log.
-    AgentEnded(String),
-    ServerEnded(String),
+    AgentExited(String),
+    ServerExited(String),
     /// A step of the fault program, or a repair by the operator.
-    Done(String),
+    Action(String),
 }
 
 /// The parts of an agent's responses that are checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Said {
+pub(crate) struct PolledStatus {
     pub(crate) id: String,
     /// The cluster name that the agent gossips under.
     pub(crate) name: String,
@@ -51,12 +51,12 @@ pub(crate) struct Said {
     pub(crate) established: bool,
     pub(crate) founders: Vec<String>,
     pub(crate) reasons: Vec<(String, String)>,
-    pub(crate) quorum: Quorum,
+    pub(crate) quorum: PolledQuorum,
 }
 
 /// The quorum as an agent sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Quorum {
+pub(crate) struct PolledQuorum {
     pub(crate) has: bool,
     pub(crate) voters: BTreeSet<String>,
     pub(crate) alive: BTreeSet<String>,
@@ -64,16 +64,16 @@ pub(crate) struct Quorum {
 
 /// A server's last start, as `exec` records it in the data directory. The counter increases with each start.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Counted {
+pub(crate) struct StartCounter {
     pub(crate) server: String,
     pub(crate) number: u64,
 }
 
 /// A start of a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Start {
-    pub(crate) was_blank: bool,
-    pub(crate) counted: Counted,
+pub(crate) struct ServerStartRecord {
+    pub(crate) was_empty: bool,
+    pub(crate) counter: StartCounter,
     /// The value of `--initial-cluster-state`.
     pub(crate) state: String,
     /// The value of `--initial-cluster-token`, the cluster's id.
@@ -81,17 +81,17 @@ pub(crate) struct Start {
     /// Number of members in `--initial-cluster`.
     pub(crate) members: usize,
     /// True if every host's server had no data at some point in the last few seconds.
-    pub(crate) beside_blank: bool,
+    pub(crate) all_were_empty: bool,
 }
 
-impl Event {
+impl HistoryEvent {
     /// Returns the agent's response, if this event is one.
-    pub(crate) fn said(&self) -> Option<&Said> {
-        if let Seen::Said(said) = &self.what { Some(said) } else { None }
+    pub(crate) fn status(&self) -> Option<&PolledStatus> {
+        if let HistoryEventKind::Status(said) = &self.kind { Some(said) } else { None }
     }
 }
 
-impl Start {
+impl ServerStartRecord {
     /// Reads a line that the wrapper of etcd has written.
     pub(crate) fn read(line: &str) -> Self {
         let value = |name: &str| {
@@ -102,19 +102,19 @@ impl Start {
         let [held, server, number, ..] = words[..] else { panic!("no start of etcd: {line}") };
         let members = value("--initial-cluster=").split(',').count();
         Self {
-            was_blank: held == "blank",
-            counted: Counted { server: server.to_owned(), number: number.parse().unwrap() },
+            was_empty: held == "blank",
+            counter: StartCounter { server: server.to_owned(), number: number.parse().unwrap() },
             members,
-            beside_blank: false,
+            all_were_empty: false,
             state: value("--initial-cluster-state="),
             cluster: value("--initial-cluster-token="),
         }
     }
 }
 
-impl Said {
+impl PolledStatus {
     /// True if one of the reasons has this code.
-    pub(crate) fn has(&self, code: &str) -> bool {
+    pub(crate) fn has_reason(&self, code: &str) -> bool {
         self.reasons.iter().any(|(found, _)| found == code)
     }
 
@@ -137,16 +137,16 @@ impl Said {
                 .iter()
                 .map(|reason| (text(&reason["code"]), text(&reason["message"])))
                 .collect(),
-            quorum: Quorum { has: quorum["has_quorum"] == true, alive: &voters - &missing, voters },
+            quorum: PolledQuorum { has: quorum["has_quorum"] == true, alive: &voters - &missing, voters },
         }
     }
 }
 
-impl fmt::Display for Event {
+impl fmt::Display for HistoryEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:>6} ms, host {}: ", self.at, self.host)?;
-        match &self.what {
-            Seen::Said(said) => {
+        match &self.kind {
+            HistoryEventKind::Status(said) => {
                 let short = |id: &String| id.get(id.len().saturating_sub(6)..).unwrap_or(id).to_owned();
                 let ids = |ids: Vec<String>| ids.join(" ");
                 let reasons: Vec<_> =
@@ -164,11 +164,11 @@ impl fmt::Display for Event {
                 write!(f, "quorum {} of {}, alive {alive}; ", said.quorum.has, said.quorum.voters.len())?;
                 f.write_str(&reasons.join("; "))
             }
-            Seen::Silent => f.write_str("no answer"),
-            Seen::Started(start) => write!(f, "etcd started: {start:?}"),
-            Seen::AgentEnded(how) => write!(f, "the agent ended: {how}"),
-            Seen::ServerEnded(how) => write!(f, "the server ended: {how}"),
-            Seen::Done(what) => write!(f, "--- {what}"),
+            HistoryEventKind::Unresponsive => f.write_str("no answer"),
+            HistoryEventKind::Started(start) => write!(f, "etcd started: {start:?}"),
+            HistoryEventKind::AgentExited(how) => write!(f, "the agent ended: {how}"),
+            HistoryEventKind::ServerExited(how) => write!(f, "the server ended: {how}"),
+            HistoryEventKind::Action(what) => write!(f, "--- {what}"),
         }
     }
 }
@@ -179,16 +179,17 @@ pub(crate) fn watch(
     socket: &Path,
     begin: Instant,
     stop: &Receiver<()>,
-    events: &SyncSender<Event>,
+    events: &SyncSender<HistoryEvent>,
 ) {
     // Report even an initial lack of response: the agent's last recorded response may be from before it exited.
     let mut last = None;
-    while stop.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
-        let what = look(socket).map_or(Seen::Silent, |said| Seen::Said(Box::new(said)));
+    while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        let what = poll_agent(socket)
+            .map_or(HistoryEventKind::Unresponsive, |said| HistoryEventKind::Status(Box::new(said)));
         if last.as_ref() != Some(&what) {
             last = Some(what.clone());
-            let at = since(begin);
-            if events.send(Event { at, host, what }).is_err() {
+            let at = millis_since(begin);
+            if events.send(HistoryEvent { at, host, kind: what }).is_err() {
                 return;
             }
         }
@@ -196,16 +197,16 @@ pub(crate) fn watch(
 }
 
 /// Polls an agent once.
-pub(crate) fn look(socket: &Path) -> Result<Said, String> {
-    let get = |path: &str| match ask_agent(socket, "GET", path, "") {
+pub(crate) fn poll_agent(socket: &Path) -> Result<PolledStatus, String> {
+    let get = |path: &str| match request_agent(socket, "GET", path, "") {
         Ok((200, answer)) => Ok(answer),
         Ok((status, answer)) => Err(format!("{path}: {status} {answer}")),
         Err(error) => Err(format!("{path}: {error}")),
     };
-    Ok(Said::read(&get("/v1/bootstrap?look=true")?, &get("/v1/quorum")?, &get("/v1/self")?))
+    Ok(PolledStatus::read(&get("/v1/bootstrap?look=true")?, &get("/v1/quorum")?, &get("/v1/self")?))
 }
 
 /// Milliseconds since the program began.
-pub(crate) fn since(begin: Instant) -> u64 {
+pub(crate) fn millis_since(begin: Instant) -> u64 {
     u64::try_from((now() - begin).as_millis()).unwrap()
 }

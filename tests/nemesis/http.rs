@@ -11,10 +11,10 @@ use std::{
 use serde_json::Value;
 
 /// The status and the body of an answer, or the reason why there is none.
-pub(crate) type Answer = Result<(u16, Value), String>;
+pub(crate) type HttpOutcome = Result<(u16, Value), String>;
 
 /// Asks an agent over its unix socket.
-pub(crate) fn ask_agent(socket: &Path, method: &str, path: &str, body: &str) -> Answer {
+pub(crate) fn request_agent(socket: &Path, method: &str, path: &str, body: &str) -> HttpOutcome {
     let limit = Some(Duration::from_secs(3));
     let stream = UnixStream::connect(socket).map_err(|error| error.to_string())?;
     stream
@@ -25,7 +25,7 @@ pub(crate) fn ask_agent(socket: &Path, method: &str, path: &str, body: &str) -> 
 }
 
 /// Asks etcd's JSON gateway.
-pub(crate) fn ask_etcd(addr: SocketAddr, path: &str, body: &str) -> Answer {
+pub(crate) fn request_etcd(addr: SocketAddr, path: &str, body: &str) -> HttpOutcome {
     let limit = Duration::from_secs(2);
     let stream = TcpStream::connect_timeout(&addr, limit).map_err(|error| error.to_string())?;
     stream.set_read_timeout(Some(limit)).map_err(|error| error.to_string())?;
@@ -33,7 +33,7 @@ pub(crate) fn ask_etcd(addr: SocketAddr, path: &str, body: &str) -> Answer {
 }
 
 /// Sends a request and reads the response, using HTTP/1.0 to avoid chunked encoding.
-fn exchange(mut stream: impl Read + Write, method: &str, path: &str, body: &str) -> Answer {
+fn exchange(mut stream: impl Read + Write, method: &str, path: &str, body: &str) -> HttpOutcome {
     let head = format!("{method} {path} HTTP/1.0\r\nHost: localhost\r\nContent-Type: application/json\r\n");
     let mut text = String::new();
     write!(stream, "{head}Content-Length: {}\r\n\r\n{body}", body.len())

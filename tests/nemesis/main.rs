@@ -40,70 +40,74 @@ use std::{
 };
 
 use awaiting::now;
-use lives::Life;
-use program::Program;
+use lives::LifecycleScenario;
+use program::FaultSchedule;
 
 /// Seeds of the programs in every test run. Each has found a bug: a wrong report that outlived its retraction, a server
 /// killed between its start and its first write, and an agent that reported its graceful shutdown as a bug.
-const SHORT: [u64; 3] = [4, 21, 200];
+const SHORT_SEEDS: [u64; 3] = [4, 21, 200];
 /// Seeds of the nightly programs.
-const NIGHT: Range<u64> = 0..200;
+const NIGHTLY_SEEDS: Range<u64> = 0..200;
 /// Seeds of the lifecycle scenarios in every test run, and of the nightly ones.
-const SHORT_LIVES: [u64; 1] = [1];
-const LIVES: Range<u64> = 0..100;
+const SHORT_LIFECYCLE_SEEDS: [u64; 1] = [1];
+const NIGHTLY_LIFECYCLE_SEEDS: Range<u64> = 0..100;
 /// Timeout for one program, including settling and checks.
-const PATIENCE: Duration = Duration::from_secs(180);
+const SCHEDULE_TIMEOUT: Duration = Duration::from_secs(180);
 /// Timeout for one lifecycle scenario.
-const PATIENCE_WITH_A_LIFE: Duration = Duration::from_secs(420);
+const LIFECYCLE_TIMEOUT: Duration = Duration::from_secs(420);
 /// The environment variable that passes the seed to a program's process.
-const WORLD: &str = "NEMESIS_WORLD";
+const SEED_VAR: &str = "NEMESIS_WORLD";
 /// The environment variable that passes the working directory to a program's process. Disks mounted there vanish with
 /// the process, after which the directory can be removed.
-const PLACE: &str = "NEMESIS_PLACE";
+const WORK_DIR_VAR: &str = "NEMESIS_PLACE";
 
 #[test]
-fn a_few_programs_end_as_they_should() {
-    run_all("a_few_programs_end_as_they_should", (run_program, PATIENCE), SHORT.to_vec());
+fn short_fault_schedules_pass() {
+    run_all("short_fault_schedules_pass", (run_schedule, SCHEDULE_TIMEOUT), SHORT_SEEDS.to_vec());
 }
 
 #[test]
 #[ignore = "three hours: tests/nightly nemesis"]
-fn programs_end_as_they_should() {
-    let seeds = environment::range("NEMESIS_SEEDS", NIGHT).collect();
-    run_all("programs_end_as_they_should", (run_program, PATIENCE), seeds);
+fn nightly_fault_schedules_pass() {
+    let seeds = environment::range("NEMESIS_SEEDS", NIGHTLY_SEEDS).collect();
+    run_all("nightly_fault_schedules_pass", (run_schedule, SCHEDULE_TIMEOUT), seeds);
 }
 
 #[test]
-fn a_life_ends_as_it_should() {
-    run_all("a_life_ends_as_it_should", (live, PATIENCE_WITH_A_LIFE), SHORT_LIVES.to_vec());
+fn short_lifecycle_scenario_passes() {
+    run_all(
+        "short_lifecycle_scenario_passes",
+        (run_lifecycle, LIFECYCLE_TIMEOUT),
+        SHORT_LIFECYCLE_SEEDS.to_vec(),
+    );
 }
 
 #[test]
 #[ignore = "two hours: tests/nightly lives"]
-fn lives_end_as_they_should() {
-    let seeds = environment::range("NEMESIS_SEEDS", LIVES).collect();
-    run_all("lives_end_as_they_should", (live, PATIENCE_WITH_A_LIFE), seeds);
+fn nightly_lifecycle_scenarios_pass() {
+    let seeds = environment::range("NEMESIS_SEEDS", NIGHTLY_LIFECYCLE_SEEDS).collect();
+    run_all("nightly_lifecycle_scenarios_pass", (run_lifecycle, LIFECYCLE_TIMEOUT), seeds);
 }
 
 /// A function that runs one seed in its own directory, and its timeout.
-type Work = (fn(u64, &Path), Duration);
+type SeedRunner = (fn(u64, &Path), Duration);
 
-fn run_program(seed: u64, place: &Path) {
-    run::run(&Program::of(seed), place);
+fn run_schedule(seed: u64, place: &Path) {
+    run::run(&FaultSchedule::from_seed(seed), place);
 }
 
-fn live(seed: u64, place: &Path) {
-    lives::live(&Life::of(seed), place);
+fn run_lifecycle(seed: u64, place: &Path) {
+    lives::run_scenario(&LifecycleScenario::from_seed(seed), place);
 }
 
 /// Runs these seeds in child processes, `NEMESIS_JOBS` at a time. In a child process, runs that child's seed.
-fn run_all(test: &str, (run, patience): Work, seeds: Vec<u64>) {
-    if let Some(seed) = environment::text(WORLD) {
-        let place = environment::text(PLACE).unwrap();
+fn run_all(test: &str, (run, timeout): SeedRunner, seeds: Vec<u64>) {
+    if let Some(seed) = environment::text(SEED_VAR) {
+        let place = environment::text(WORK_DIR_VAR).unwrap();
         return run(seed.parse().unwrap(), place.as_ref());
     }
-    need_parts();
-    if let Some(lack) = lack() {
+    require_programs();
+    if let Some(lack) = namespace_error() {
         println!("NOT TESTED: no namespaces are to be had here: {lack}");
         return;
     }
@@ -113,10 +117,10 @@ fn run_all(test: &str, (run, patience): Work, seeds: Vec<u64>) {
         let work = || {
             let mut failed = Vec::new();
             while let Some(seed) = seeds.get(usize::try_from(next.fetch_add(1, Ordering::Relaxed)).unwrap()) {
-                let (is_well, said) = run_one(test, patience, *seed);
+                let (is_well, message) = run_one(test, timeout, *seed);
                 failed.extend((!is_well).then_some(*seed));
-                founded.fetch_add(u64::from(said.contains(": one founding, ")), Ordering::Relaxed);
-                writes.fetch_add(writes_in(&said), Ordering::Relaxed);
+                founded.fetch_add(u64::from(message.contains(": one founding, ")), Ordering::Relaxed);
+                writes.fetch_add(writes_in(&message), Ordering::Relaxed);
             }
             failed
         };
@@ -135,32 +139,32 @@ fn run_all(test: &str, (run, patience): Work, seeds: Vec<u64>) {
 
 /// Runs one program in its own process and namespaces, and prints its output; returns whether it passed, and the
 /// output.
-fn run_one(test: &str, patience: Duration, seed: u64) -> (bool, String) {
-    let mut command = world(patience);
+fn run_one(test: &str, timeout: Duration, seed: u64) -> (bool, String) {
+    let mut command = namespaced_command(timeout);
     command.arg(std::env::current_exe().unwrap());
-    command.args([test, "--exact", "--include-ignored", "--nocapture"]).env(WORLD, seed.to_string());
+    command.args([test, "--exact", "--include-ignored", "--nocapture"]).env(SEED_VAR, seed.to_string());
     let place = std::env::temp_dir().join(format!("nemesis-{}-{seed}", std::process::id()));
     fs::create_dir_all(&place).unwrap();
-    command.env(PLACE, &place);
+    command.env(WORK_DIR_VAR, &place);
     let Output { status, stdout, stderr } = command.stdin(Stdio::null()).output().unwrap();
     fs::remove_dir_all(&place).ok();
-    let said = String::from_utf8_lossy(&stdout).trim().to_owned();
-    println!("{said}");
+    let message = String::from_utf8_lossy(&stdout).trim().to_owned();
+    println!("{message}");
     if !status.success() {
-        println!("{}\nagain: {}", String::from_utf8_lossy(&stderr).trim(), again(test, seed));
+        println!("{}\nagain: {}", String::from_utf8_lossy(&stderr).trim(), rerun_command(test, seed));
     }
-    (status.success(), said)
+    (status.success(), message)
 }
 
 /// Parses the number of acknowledged writes from a program's output.
-fn writes_in(said: &str) -> u64 {
-    let words: Vec<&str> = said.split_whitespace().collect();
+fn writes_in(message: &str) -> u64 {
+    let words: Vec<&str> = message.split_whitespace().collect();
     let number = words.windows(2).find(|pair| pair[1] == "writes,").map(|pair| pair[0].parse());
     number.and_then(Result::ok).unwrap_or(0)
 }
 
-fn again(test: &str, seed: u64) -> String {
-    let all = if test.contains("life") || test.contains("lives") { "lives_end" } else { "programs_end" };
+fn rerun_command(test: &str, seed: u64) -> String {
+    let all = if test.contains("lifecycle") { "nightly_lifecycle" } else { "nightly_fault" };
     format!(
         "NEMESIS_SEEDS={seed}..{} cargo test --no-default-features --test nemesis -- {all} --ignored --nocapture",
         seed + 1
@@ -168,9 +172,9 @@ fn again(test: &str, seed: u64) -> String {
 }
 
 /// Builds a command that runs another one as root in new namespaces, and is killed when this thread ends.
-fn world(patience: Duration) -> Command {
+fn namespaced_command(timeout: Duration) -> Command {
     let mut command = Command::new("timeout");
-    command.args(["-s", "KILL", &patience.as_secs().to_string(), "unshare", "-nm"]);
+    command.args(["-s", "KILL", &timeout.as_secs().to_string(), "unshare", "-nm"]);
     if !rustix::process::geteuid().is_root() {
         command.arg("-Ur");
     }
@@ -179,7 +183,7 @@ fn world(patience: Duration) -> Command {
 }
 
 /// Asserts that the required programs are installed.
-fn need_parts() {
+fn require_programs() {
     let needed = ["etcd", "ip", "nft", "unshare", "nsenter", "setpriv", "timeout"];
     let path = std::env::var_os("PATH").unwrap_or_default();
     let is_there = |command: &&str| std::env::split_paths(&path).any(|place| place.join(command).exists());
@@ -189,7 +193,8 @@ fn need_parts() {
 }
 
 /// Returns the reason why this process cannot create namespaces, if any.
-fn lack() -> Option<String> {
-    let made = world(PATIENCE).args(["mount", "-t", "tmpfs", "none", "/mnt"]).output().unwrap();
+fn namespace_error() -> Option<String> {
+    let made =
+        namespaced_command(SCHEDULE_TIMEOUT).args(["mount", "-t", "tmpfs", "none", "/mnt"]).output().unwrap();
     (!made.status.success()).then(|| String::from_utf8_lossy(&made.stderr).trim().to_owned())
 }

@@ -9,17 +9,17 @@ use std::{
 };
 
 /// The hosts and the rules between them.
-pub(crate) struct Network {
+pub(crate) struct BridgeNetwork {
     /// Processes that hold a namespace each, and end when their standard input does.
     holders: Vec<Child>,
-    cuts: Vec<Cut>,
+    cuts: Vec<OneWayPartition>,
     /// Loss rate in thousandths for each active packet loss fault.
     losses: Vec<u32>,
 }
 
 /// A one-way partition: packets from one set of hosts to the other are dropped.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Cut {
+pub(crate) struct OneWayPartition {
     pub(crate) from: BTreeSet<usize>,
     pub(crate) to: BTreeSet<usize>,
 }
@@ -30,15 +30,15 @@ pub(crate) fn addr(host: usize) -> Ipv4Addr {
 }
 
 /// The address of this process on the bridge.
-pub(crate) const OURS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 200);
+pub(crate) const OWN_ADDR: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 200);
 
 fn mac(host: usize) -> String {
     format!("02:77:00:00:00:{:02x}", 10 + host)
 }
 
-impl Network {
+impl BridgeNetwork {
     pub(crate) fn new(hosts: usize) -> Self {
-        let holders: Vec<Child> = (0..hosts).map(|_| hold()).collect();
+        let holders: Vec<Child> = (0..hosts).map(|_| spawn_namespace_holder()).collect();
         let neighbour = |host: usize, device: &str| {
             format!("neigh replace {} lladdr {} dev {device} nud permanent", addr(host), mac(host))
         };
@@ -48,7 +48,7 @@ impl Network {
             format!("link set br0 address {}", mac(100)),
             "link set br0 type bridge mcast_snooping 0 stp_state 0 forward_delay 0".to_owned(),
             "link set br0 up".to_owned(),
-            format!("addr add {OURS}/16 dev br0"),
+            format!("addr add {OWN_ADDR}/16 dev br0"),
         ];
         for (host, holder) in holders.iter().enumerate() {
             lines.push(format!(
@@ -65,7 +65,7 @@ impl Network {
             let mut lines = vec!["link set lo up".to_owned(), format!("addr add {}/16 dev eth0", addr(host))];
             lines.push("link set eth0 up".to_owned());
             lines.extend((0..hosts).filter(|other| *other != host).map(|other| neighbour(other, "eth0")));
-            lines.push(format!("neigh replace {OURS} lladdr {} dev eth0 nud permanent", mac(100)));
+            lines.push(format!("neigh replace {OWN_ADDR} lladdr {} dev eth0 nud permanent", mac(100)));
             let mut inside = Command::new("nsenter");
             ip(inside.arg(format!("--net=/proc/{}/ns/net", holder.id())).arg("ip"), &lines);
         }
@@ -76,29 +76,29 @@ impl Network {
 
     /// Returns a command prefix that executes its arguments on a host, in the same process, which is killed when this
     /// thread ends.
-    pub(crate) fn on(&self, host: usize) -> [String; 5] {
+    pub(crate) fn command_prefix(&self, host: usize) -> [String; 5] {
         let place = format!("--net=/proc/{}/ns/net", self.holders[host].id());
         ["nsenter".to_owned(), place, "setpriv".to_owned(), "--pdeathsig".to_owned(), "KILL".to_owned()]
     }
 
-    pub(crate) fn cut(&mut self, cut: &Cut) {
+    pub(crate) fn cut(&mut self, cut: &OneWayPartition) {
         self.cuts.push(cut.clone());
         self.apply();
     }
 
-    pub(crate) fn mend(&mut self, cut: &Cut) {
+    pub(crate) fn heal(&mut self, cut: &OneWayPartition) {
         if let Some(place) = self.cuts.iter().position(|other| other == cut) {
             self.cuts.remove(place);
         }
         self.apply();
     }
 
-    pub(crate) fn lose(&mut self, thousandths: u32) {
+    pub(crate) fn add_loss(&mut self, thousandths: u32) {
         self.losses.push(thousandths);
         self.apply();
     }
 
-    pub(crate) fn lose_no_more(&mut self, thousandths: u32) {
+    pub(crate) fn remove_loss(&mut self, thousandths: u32) {
         if let Some(place) = self.losses.iter().position(|other| *other == thousandths) {
             self.losses.remove(place);
         }
@@ -120,7 +120,7 @@ impl Network {
         let text = format!(
             "table bridge n\ndelete table bridge n\ntable bridge n {{\nchain passing {{ {chain};\n}}\n}}\n"
         );
-        feed(Command::new("nft").args(["-f", "-"]), &text);
+        run_with_stdin(Command::new("nft").args(["-f", "-"]), &text);
     }
 }
 
@@ -131,7 +131,7 @@ pub(crate) fn borrow_addr(host: usize, adds: bool) {
 }
 
 /// Starts a process that holds a new namespace, and waits until it does.
-fn hold() -> Child {
+fn spawn_namespace_holder() -> Child {
     let mut command = Command::new("unshare");
     command.args(["-n", "sh", "-c", "echo; exec cat"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command.spawn().unwrap();
@@ -140,10 +140,10 @@ fn hold() -> Child {
 }
 
 fn ip(command: &mut Command, lines: &[String]) {
-    feed(command.args(["-batch", "-"]), &(lines.join("\n") + "\n"));
+    run_with_stdin(command.args(["-batch", "-"]), &(lines.join("\n") + "\n"));
 }
 
-fn feed(command: &mut Command, text: &str) {
+fn run_with_stdin(command: &mut Command, text: &str) {
     let piped = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = piped.spawn().unwrap();
     child.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
@@ -151,7 +151,7 @@ fn feed(command: &mut Command, text: &str) {
     assert!(output.status.success(), "{command:?}: {}\n{text}", String::from_utf8_lossy(&output.stderr));
 }
 
-impl Drop for Network {
+impl Drop for BridgeNetwork {
     fn drop(&mut self) {
         for holder in &mut self.holders {
             holder.kill().ok();

@@ -12,25 +12,25 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{
-    disks::Disks,
-    history::{Seen, Start},
-    network::{Network, addr},
-    program::{Flags, Part, Program},
+    disks::HostDisks,
+    history::{HistoryEventKind, ServerStartRecord},
+    network::{BridgeNetwork, addr},
+    program::{AlternateFlags, FaultSchedule, FaultTarget},
 };
 
 pub(crate) const AGENT: &str = env!("CARGO_BIN_EXE_chronik-agent");
 /// Pause before a process that ended is started again.
-const AGAIN_MS: u64 = 1_000;
+const RESTART_DELAY_MS: u64 = 1_000;
 /// Timeout for a graceful shutdown: three times what the agent promises, to allow for a busy machine.
-const ORDERLY_MS: u64 = 9_000;
+const SHUTDOWN_TIMEOUT_MS: u64 = 9_000;
 /// Time after which the agents replace a voter that is gone: longer than any fault of the network, or restart.
 const REPLACED_AFTER: &str = "12s";
 /// Number of bytes read from the end of a log when its process exits.
-const TAIL: u64 = 600;
+const LOG_TAIL_BYTES: u64 = 600;
 
 /// A process that should run.
 #[derive(Debug)]
-struct Process {
+struct SupervisedProcess {
     child: Option<Child>,
     /// Number of active faults that keep the process from being started.
     holds: u32,
@@ -38,29 +38,29 @@ struct Process {
     terminated: Option<u64>,
     not_before: u64,
     /// Size of the log when the process was started; everything after that is its output.
-    log_begins: u64,
+    log_offset: u64,
 }
 
 /// A host.
 #[derive(Debug)]
-pub(crate) struct Node {
+pub(crate) struct NemesisHost {
     pub(crate) host: usize,
-    pub(crate) disks: Disks,
+    pub(crate) disks: HostDisks,
     root: PathBuf,
-    on: [String; 5],
+    command_prefix: [String; 5],
     flags: Vec<String>,
     expect: usize,
     /// Flags that a fault substitutes for the agent's normal ones.
-    pub(crate) other_flags: Option<Flags>,
+    pub(crate) other_flags: Option<AlternateFlags>,
     shifts_clock: bool,
     has_driver: bool,
-    agent: Process,
-    server: Process,
+    agent: SupervisedProcess,
+    server: SupervisedProcess,
     starts_read: usize,
 }
 
-impl Node {
-    pub(crate) fn new(host: usize, place: &Path, network: &Network, program: &Program) -> Self {
+impl NemesisHost {
+    pub(crate) fn new(host: usize, place: &Path, network: &BridgeNetwork, program: &FaultSchedule) -> Self {
         let root = place.join(format!("h{host}"));
         fs::create_dir_all(&root).unwrap();
         // Hosts that join later are not seeds, or too many servers would count towards bootstrap.
@@ -74,7 +74,7 @@ impl Node {
             format!("--join={}", seeds.join(",")),
         ];
         if program.has_drivers {
-            flags.push(format!("--server=etcd=http://{}", Self::clients(host)));
+            flags.push(format!("--server=etcd=http://{}", Self::client_addr(host)));
             flags.push(format!("--replace-failed={REPLACED_AFTER}"));
         } else {
             flags.push("--endpoint=peer=:2380".to_owned());
@@ -82,19 +82,19 @@ impl Node {
         if program.keyed {
             flags.push(format!("--encrypt-key-file={}", place.join("keys").display()));
         }
-        let disks = Disks::mount(&root);
+        let disks = HostDisks::mount(&root);
         flags.push(format!("--state-dir={}", disks.state().display()));
         let node = Self {
             host,
             disks,
-            on: network.on(host),
+            command_prefix: network.command_prefix(host),
             flags,
             expect: program.expect,
             other_flags: None,
             shifts_clock: program.shifts_clock(host),
             has_driver: program.has_drivers,
-            agent: Process::new(program.starts[host]),
-            server: Process::new(program.starts[host]),
+            agent: SupervisedProcess::new(program.starts[host]),
+            server: SupervisedProcess::new(program.starts[host]),
             starts_read: 0,
             root,
         };
@@ -107,7 +107,7 @@ impl Node {
     }
 
     /// The address at which etcd answers clients.
-    pub(crate) fn clients(host: usize) -> SocketAddr {
+    pub(crate) fn client_addr(host: usize) -> SocketAddr {
         (addr(host), 2379).into()
     }
 
@@ -119,14 +119,14 @@ impl Node {
 
     /// Reaps exited processes, and starts those that should run. `starts_server` is false if the server has not been
     /// added to the cluster that it would join.
-    pub(crate) fn tend(&mut self, at: u64, starts_server: bool) -> Vec<Seen> {
+    pub(crate) fn supervise(&mut self, at: u64, starts_server: bool) -> Vec<HistoryEventKind> {
         let mut seen = Vec::new();
         let (agent_log, server_log) = (self.root.join("agent.log"), self.root.join("server.log"));
         if let Some(how) = self.agent.reap(at, &agent_log, Some(0)) {
-            seen.push(Seen::AgentEnded(how));
+            seen.push(HistoryEventKind::AgentExited(how));
         }
         if let Some(how) = self.server.reap(at, &server_log, None) {
-            seen.push(Seen::ServerEnded(how));
+            seen.push(HistoryEventKind::ServerExited(how));
         }
         if self.agent.should_start(at) {
             let mut command = self.command(&agent_log);
@@ -138,7 +138,7 @@ impl Node {
         }
         let starts = fs::read_to_string(self.root.join("starts")).unwrap_or_default();
         for line in starts.lines().skip(self.starts_read) {
-            seen.push(Seen::Started(Start::read(line)));
+            seen.push(HistoryEventKind::Started(ServerStartRecord::read(line)));
             self.starts_read += 1;
         }
         seen
@@ -149,18 +149,18 @@ impl Node {
         let [expect, cluster] = own;
         let more = match self.other_flags {
             None => vec![expect, cluster],
-            Some(Flags::OtherCluster) => vec![expect, "--cluster=other".to_owned()],
-            Some(Flags::Expect(other)) => vec![format!("--bootstrap-expect={other}"), cluster],
-            Some(Flags::Observer) => vec!["--role=observer".to_owned(), cluster],
-            Some(Flags::JoinOnly) => vec!["--join-only".to_owned(), expect, cluster],
+            Some(AlternateFlags::OtherCluster) => vec![expect, "--cluster=other".to_owned()],
+            Some(AlternateFlags::Expect(other)) => vec![format!("--bootstrap-expect={other}"), cluster],
+            Some(AlternateFlags::Observer) => vec!["--role=observer".to_owned(), cluster],
+            Some(AlternateFlags::JoinOnly) => vec!["--join-only".to_owned(), expect, cluster],
         };
         self.flags.iter().cloned().chain(more).collect()
     }
 
     /// Builds a command that runs the agent binary on this host.
     fn command(&self, log: &Path) -> Command {
-        let mut command = Command::new(&self.on[0]);
-        command.args(&self.on[1..]);
+        let mut command = Command::new(&self.command_prefix[0]);
+        command.args(&self.command_prefix[1..]);
         if self.shifts_clock
             && let Some(library) = libfaketime()
         {
@@ -174,10 +174,10 @@ impl Node {
     }
 
     fn server_command(&self, log: &Path) -> Command {
-        let mut command = Command::new(&self.on[0]);
+        let mut command = Command::new(&self.command_prefix[0]);
         let (data, addr) = (self.disks.data().display().to_string(), addr(self.host));
         let log = fs::OpenOptions::new().create(true).append(true).open(log).unwrap();
-        command.args(&self.on[1..]).arg(AGENT);
+        command.args(&self.command_prefix[1..]).arg(AGENT);
         command.args(["exec", "--http", &format!("unix:{}", self.socket().display())]);
         if self.has_driver {
             command.args(["--", "etcd"]);
@@ -196,29 +196,29 @@ impl Node {
         command
     }
 
-    fn processes(&mut self, part: Part) -> impl Iterator<Item = &mut Process> {
+    fn processes(&mut self, part: FaultTarget) -> impl Iterator<Item = &mut SupervisedProcess> {
         let agent = part.has_agent().then_some(&mut self.agent);
         agent.into_iter().chain(part.has_server().then_some(&mut self.server))
     }
 
     /// Keeps the agent, the server or both from being started.
-    pub(crate) fn hold(&mut self, part: Part) {
+    pub(crate) fn hold(&mut self, part: FaultTarget) {
         self.processes(part).for_each(|process| process.holds += 1);
     }
 
-    pub(crate) fn release(&mut self, part: Part) {
+    pub(crate) fn release(&mut self, part: FaultTarget) {
         self.processes(part).for_each(|process| process.holds -= 1);
     }
 
     /// Kills the selected processes with SIGKILL, and waits for them to exit.
-    pub(crate) fn kill(&mut self, part: Part) {
-        self.processes(part).for_each(Process::kill);
+    pub(crate) fn kill(&mut self, part: FaultTarget) {
+        self.processes(part).for_each(SupervisedProcess::kill);
     }
 
     /// Asks the selected processes to shut down gracefully.
-    pub(crate) fn terminate(&mut self, part: Part, at: u64) {
+    pub(crate) fn terminate(&mut self, part: FaultTarget, at: u64) {
         // A second SIGTERM ends an agent at once, and with another exit code.
-        let asks = |process: &&mut Process| process.child.is_some() && process.terminated.is_none();
+        let asks = |process: &&mut SupervisedProcess| process.child.is_some() && process.terminated.is_none();
         for process in self.processes(part).filter(asks) {
             process.signal(Signal::CONT);
             process.signal(Signal::TERM);
@@ -226,14 +226,14 @@ impl Node {
         }
     }
 
-    pub(crate) fn pause(&mut self, part: Part, pauses: bool) {
+    pub(crate) fn pause(&mut self, part: FaultTarget, pauses: bool) {
         let signal = if pauses { Signal::STOP } else { Signal::CONT };
         self.processes(part).for_each(|process| process.signal(signal));
     }
 
     /// The end of both logs, for a program that failed.
     pub(crate) fn logs(&self) -> String {
-        let log = |name: &str, most: u64| tail(&self.root.join(name), most);
+        let log = |name: &str, max: u64| tail(&self.root.join(name), max);
         format!(
             "--- agent {0}\n{1}\n--- server {0}\n{2}",
             self.host,
@@ -258,20 +258,20 @@ impl Node {
     }
 
     /// Empties the server's data directory; the server is restarted automatically.
-    pub(crate) fn forget_server(&mut self) {
+    pub(crate) fn wipe_server(&mut self) {
         self.server.kill();
-        self.disks.wipe(Part::Server);
+        self.disks.wipe(FaultTarget::Server);
         fs::remove_file(self.root.join("server.log")).ok();
     }
 }
 
-impl Process {
+impl SupervisedProcess {
     fn new(not_before: u64) -> Self {
-        Self { child: None, holds: 0, terminated: None, not_before, log_begins: 0 }
+        Self { child: None, holds: 0, terminated: None, not_before, log_offset: 0 }
     }
 
     fn start(&mut self, command: &mut Command, log: &Path) {
-        self.log_begins = size(log);
+        self.log_offset = size(log);
         self.child = Some(command.spawn().unwrap());
     }
 
@@ -283,20 +283,22 @@ impl Process {
     fn reap(&mut self, at: u64, log: &Path, orderly: Option<i32>) -> Option<String> {
         let child = self.child.as_mut()?;
         let Some(status) = child.try_wait().unwrap() else {
-            let is_late = self.terminated.is_some_and(|asked| at > asked + ORDERLY_MS);
+            let is_late = self.terminated.is_some_and(|asked| at > asked + SHUTDOWN_TIMEOUT_MS);
             if is_late {
                 self.kill();
             }
-            return (is_late && orderly.is_some()).then(|| format!("not, {ORDERLY_MS} ms after SIGTERM"));
+            return (is_late && orderly.is_some())
+                .then(|| format!("not, {SHUTDOWN_TIMEOUT_MS} ms after SIGTERM"));
         };
         let asked = self.terminated.take().is_some();
-        (self.child, self.not_before) = (None, at + AGAIN_MS);
-        let said = tail(log, TAIL.min(size(log) - self.log_begins));
+        (self.child, self.not_before) = (None, at + RESTART_DELAY_MS);
+        let message = tail(log, LOG_TAIL_BYTES.min(size(log) - self.log_offset));
         // Before its signal handler is installed, SIGTERM simply kills the process, and no peer knows of it yet.
-        let has_not_begun = said.is_empty() && status.signal() == Some(Signal::TERM.as_raw());
+        let has_not_begun = message.is_empty() && status.signal() == Some(Signal::TERM.as_raw());
         let is_orderly = |code| status.code() == Some(code) || has_not_begun;
         let as_asked = asked && orderly.is_none_or(is_orderly);
-        (!as_asked).then(|| format!("{status}, SIGTERM {asked}: {}", said.lines().last().unwrap_or_default()))
+        (!as_asked)
+            .then(|| format!("{status}, SIGTERM {asked}: {}", message.lines().last().unwrap_or_default()))
     }
 
     fn kill(&mut self) {
@@ -314,7 +316,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for SupervisedProcess {
     fn drop(&mut self) {
         self.kill();
     }
@@ -331,9 +333,9 @@ fn size(path: &Path) -> u64 {
     fs::metadata(path).map_or(0, |file| file.len())
 }
 
-fn tail(path: &Path, most: u64) -> String {
+fn tail(path: &Path, max: u64) -> String {
     let Ok(mut file) = fs::File::open(path) else { return String::new() };
     let mut end = Vec::new();
-    file.seek(SeekFrom::Start(size(path).saturating_sub(most))).and_then(|_| file.read_to_end(&mut end)).ok();
+    file.seek(SeekFrom::Start(size(path).saturating_sub(max))).and_then(|_| file.read_to_end(&mut end)).ok();
     String::from_utf8_lossy(&end).trim().to_owned()
 }

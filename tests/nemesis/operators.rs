@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::{history::look, http::ask_agent, node::Node};
+use crate::{history::poll_agent, http::request_agent, node::NemesisHost};
 
 /// Derives an id that no cluster has from a random number.
 pub(crate) fn wrong_id(number: u64) -> String {
@@ -10,17 +10,17 @@ pub(crate) fn wrong_id(number: u64) -> String {
 }
 
 /// Reports that this server belongs to a cluster that does not exist.
-pub(crate) fn report_wrongly(node: &Node, number: u64) -> String {
+pub(crate) fn report_wrong_cluster(node: &NemesisHost, number: u64) -> String {
     let body = json!({ "cluster_id": wrong_id(number), "adopt": true });
-    tell(node, "PUT", "/v1/bootstrap/established", &body.to_string())
+    send_request(node, "PUT", "/v1/bootstrap/established", &body.to_string())
 }
 
 /// Reports, truthfully, that the cluster this agent knows is established.
-pub(crate) fn report(node: &Node) -> String {
-    match look(&node.socket()) {
+pub(crate) fn report(node: &NemesisHost) -> String {
+    match poll_agent(&node.socket()) {
         Ok(said) if matches!(said.decision.as_str(), "bootstrap" | "resume") && node.disks.holds_data() => {
             let body = json!({ "cluster_id": said.cluster });
-            tell(node, "PUT", "/v1/bootstrap/established", &body.to_string())
+            send_request(node, "PUT", "/v1/bootstrap/established", &body.to_string())
         }
         Ok(said) => format!(
             "not reported: it says {} and its server holds data: {}",
@@ -32,28 +32,28 @@ pub(crate) fn report(node: &Node) -> String {
 }
 
 /// Retracts a report.
-pub(crate) fn retract(node: &Node) -> String {
-    tell(node, "DELETE", "/v1/bootstrap/established", "")
+pub(crate) fn retract(node: &NemesisHost) -> String {
+    send_request(node, "DELETE", "/v1/bootstrap/established", "")
 }
 
 /// Resolves a conflict by naming the cluster to keep.
-pub(crate) fn resolve(node: &Node, keep: &str) -> String {
-    tell(node, "POST", "/v1/bootstrap/resolve", &json!({ "keep": keep }).to_string())
+pub(crate) fn resolve(node: &NemesisHost, keep: &str) -> String {
+    send_request(node, "POST", "/v1/bootstrap/resolve", &json!({ "keep": keep }).to_string())
 }
 
 /// Retires a cluster.
-pub(crate) fn give_up(node: &Node, cluster: &str) -> String {
-    tell(node, "POST", "/v1/bootstrap/reset", &json!({ "cluster_id": cluster }).to_string())
+pub(crate) fn retire_cluster(node: &NemesisHost, cluster: &str) -> String {
+    send_request(node, "POST", "/v1/bootstrap/reset", &json!({ "cluster_id": cluster }).to_string())
 }
 
 /// Resets an agent to a new id, as an agent that can no longer vote advises.
-pub(crate) fn start_over(node: &Node) -> String {
-    tell(node, "POST", "/v1/bootstrap/reset", "{}")
+pub(crate) fn reset_agent(node: &NemesisHost) -> String {
+    send_request(node, "POST", "/v1/bootstrap/reset", "{}")
 }
 
 /// Sends a request to an agent; returns the status and any error detail, or the connection error.
-fn tell(node: &Node, method: &str, path: &str, body: &str) -> String {
-    match ask_agent(&node.socket(), method, path, body) {
+fn send_request(node: &NemesisHost, method: &str, path: &str, body: &str) -> String {
+    match request_agent(&node.socket(), method, path, body) {
         Ok((200, _)) => "200".to_owned(),
         Ok((status, answer)) => format!("{status} {}", answer["detail"].as_str().unwrap_or_default()),
         Err(error) => error,
@@ -61,6 +61,6 @@ fn tell(node: &Node, method: &str, path: &str, body: &str) -> String {
 }
 
 /// Returns true if the agent accepted the request.
-pub(crate) fn is_taken(answer: &str) -> bool {
+pub(crate) fn is_accepted(answer: &str) -> bool {
     answer == "200"
 }

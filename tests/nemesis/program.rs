@@ -4,16 +4,16 @@ use std::{collections::BTreeSet, fmt};
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
-use crate::network::Cut;
+use crate::network::OneWayPartition;
 
 /// Milliseconds in which faults begin.
 const ACTIVE_MS: u64 = 20_000;
 /// Maximum duration of a fault.
-const LONGEST_MS: u64 = 7_000;
+const MAX_FAULT_MS: u64 = 7_000;
 
 /// A fault program: the hosts, and the faults applied to them.
 #[derive(Debug, Clone)]
-pub(crate) struct Program {
+pub(crate) struct FaultSchedule {
     pub(crate) seed: u64,
     pub(crate) hosts: usize,
     /// The number of founders.
@@ -25,26 +25,26 @@ pub(crate) struct Program {
     /// Millisecond at which each host starts.
     pub(crate) starts: Vec<u64>,
     /// The faults, sorted by start time.
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<ScheduledFault>,
 }
 
 /// A fault and its time.
 #[derive(Debug, Clone)]
-pub(crate) struct Step {
+pub(crate) struct ScheduledFault {
     pub(crate) at_ms: u64,
     pub(crate) for_ms: u64,
-    pub(crate) fault: Fault,
+    pub(crate) fault: NemesisFault,
 }
 
 /// One or both processes of a host, or their directories.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum FaultTarget {
     Agent,
     Server,
     Both,
 }
 
-impl Part {
+impl FaultTarget {
     pub(crate) fn has_agent(self) -> bool {
         self != Self::Server
     }
@@ -56,7 +56,7 @@ impl Part {
 
 /// Flags with which an agent is restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Flags {
+pub(crate) enum AlternateFlags {
     OtherCluster,
     Expect(usize),
     Observer,
@@ -73,27 +73,27 @@ pub(crate) enum Forgery {
 
 /// A fault; hosts are identified by index.
 #[derive(Debug, Clone)]
-pub(crate) enum Fault {
+pub(crate) enum NemesisFault {
     /// A network partition, in one direction or both.
-    Cut { cut: Cut, both_ways: bool },
+    Cut { cut: OneWayPartition, both_ways: bool },
     /// Random packet loss, at a rate in thousandths.
     Loss { thousandths: u32 },
     /// Ended by SIGTERM or by SIGKILL, and started again.
-    Down { host: usize, part: Part, term: bool },
+    Down { host: usize, part: FaultTarget, term: bool },
     /// Stopped, and continued.
-    Pause { host: usize, part: Part },
+    Pause { host: usize, part: FaultTarget },
     /// Killed, and started again with empty directories.
-    Wipe { host: usize, part: Part },
+    Wipe { host: usize, part: FaultTarget },
     /// The processes are killed for a backup and restarted, then later killed again and restored from that backup.
-    Rollback { host: usize, part: Part },
+    Rollback { host: usize, part: FaultTarget },
     /// One agent's state is copied over that of another host.
     Copy { from: usize, to: usize },
     /// The disk under a directory is full.
-    Full { host: usize, part: Part },
+    DiskFull { host: usize, part: FaultTarget },
     /// The wall clock of an agent is off by so many seconds.
     Clock { host: usize, seconds: i64 },
     /// An agent restarts with other flags, and then with its own again.
-    Reflag { host: usize, flags: Flags },
+    ChangeFlags { host: usize, flags: AlternateFlags },
     /// A server is wrongly reported to belong to another cluster; the report is later retracted.
     WrongReport { host: usize, number: u64 },
     /// An operator correctly reports, on the server's behalf, that its cluster is established.
@@ -101,11 +101,11 @@ pub(crate) enum Fault {
     /// An untrusted peer sends datagrams to a host, using another host's address.
     Forge { to: usize, as_if: usize, forgery: Forgery },
     /// The network is partitioned while operators on the two sides issue conflicting directives.
-    Words { cut: Cut, one: usize, other: usize, number: u64 },
+    ConflictingDirectives { cut: OneWayPartition, one: usize, other: usize, number: u64 },
 }
 
-impl Program {
-    pub(crate) fn of(seed: u64) -> Self {
+impl FaultSchedule {
+    pub(crate) fn from_seed(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let hosts = *[3, 3, 3, 4, 5, 5, 6, 7].choose(&mut rng).unwrap();
         let expect = if hosts > 5 { 5 } else { 3 };
@@ -117,16 +117,17 @@ impl Program {
         // Use a subset of the fault kinds: with all kinds each would occur about once, whereas a few kinds overlap and
         // interact.
         let kinds: Vec<u8> = (0..14).filter(|_| rng.random_bool(0.45)).collect();
-        let mut steps: Vec<Step> = (0..rng.random_range(6..14))
+        let mut steps: Vec<ScheduledFault> = (0..rng.random_range(6..14))
             .map(|_| {
                 let kind = kinds.choose(&mut rng).copied().unwrap_or(2);
-                let (at_ms, for_ms) = (rng.random_range(first..ACTIVE_MS), rng.random_range(300..LONGEST_MS));
-                Step { at_ms, for_ms, fault: fault(kind, hosts, expect, &mut rng) }
+                let (at_ms, for_ms) =
+                    (rng.random_range(first..ACTIVE_MS), rng.random_range(300..MAX_FAULT_MS));
+                ScheduledFault { at_ms, for_ms, fault: random_fault(kind, hosts, expect, &mut rng) }
             })
             .collect();
         for _ in 0..rng.random_range(0..3) {
             let (at_ms, host) = (rng.random_range(4_000..ACTIVE_MS), rng.random_range(0..hosts));
-            steps.push(Step { at_ms, for_ms: 0, fault: Fault::Report { host } });
+            steps.push(ScheduledFault { at_ms, for_ms: 0, fault: NemesisFault::Report { host } });
         }
         steps.sort_by_key(|step| step.at_ms);
         Self { seed, hosts, expect, keyed, has_drivers: false, starts, steps }
@@ -134,11 +135,11 @@ impl Program {
 
     /// True if this host's server is ever ended, or its disk filled.
     pub(crate) fn disturbs_server(&self, of: usize) -> bool {
-        let disturbs = |step: &Step| {
-            if let Fault::Down { host, part, .. }
-            | Fault::Wipe { host, part }
-            | Fault::Rollback { host, part }
-            | Fault::Full { host, part } = step.fault
+        let disturbs = |step: &ScheduledFault| {
+            if let NemesisFault::Down { host, part, .. }
+            | NemesisFault::Wipe { host, part }
+            | NemesisFault::Rollback { host, part }
+            | NemesisFault::DiskFull { host, part } = step.fault
             {
                 return host == of && part.has_server();
             }
@@ -149,54 +150,63 @@ impl Program {
 
     /// True if the wall clock of this host's agent is ever off.
     pub(crate) fn shifts_clock(&self, host: usize) -> bool {
-        self.steps.iter().any(|step| matches!(step.fault, Fault::Clock { host: other, .. } if other == host))
+        self.steps
+            .iter()
+            .any(|step| matches!(step.fault, NemesisFault::Clock { host: other, .. } if other == host))
     }
 }
 
-pub(crate) fn fault(kind: u8, hosts: usize, expect: usize, rng: &mut StdRng) -> Fault {
+pub(crate) fn random_fault(kind: u8, hosts: usize, expect: usize, rng: &mut StdRng) -> NemesisFault {
     let host = rng.random_range(0..hosts);
     let other = (host + rng.random_range(1..hosts)) % hosts;
-    let part = *[Part::Agent, Part::Server, Part::Both].choose(rng).unwrap();
+    let part = *[FaultTarget::Agent, FaultTarget::Server, FaultTarget::Both].choose(rng).unwrap();
     match kind {
-        0 => Fault::Cut { cut: cut(hosts, rng), both_ways: true },
-        1 => Fault::Cut { cut: cut(hosts, rng), both_ways: false },
-        2 => Fault::Down { host, part, term: rng.random() },
-        3 => Fault::Pause { host, part },
-        4 => Fault::Wipe { host, part },
-        5 => Fault::Rollback { host, part },
-        6 => Fault::Copy { from: host, to: other },
-        7 => Fault::Full { host, part },
-        8 => Fault::Clock { host, seconds: *[-86_400, -30, 30, 3_600, 31_536_000].choose(rng).unwrap() },
-        9 => Fault::Reflag {
+        0 => NemesisFault::Cut { cut: random_partition(hosts, rng), both_ways: true },
+        1 => NemesisFault::Cut { cut: random_partition(hosts, rng), both_ways: false },
+        2 => NemesisFault::Down { host, part, term: rng.random() },
+        3 => NemesisFault::Pause { host, part },
+        4 => NemesisFault::Wipe { host, part },
+        5 => NemesisFault::Rollback { host, part },
+        6 => NemesisFault::Copy { from: host, to: other },
+        7 => NemesisFault::DiskFull { host, part },
+        8 => {
+            NemesisFault::Clock { host, seconds: *[-86_400, -30, 30, 3_600, 31_536_000].choose(rng).unwrap() }
+        }
+        9 => NemesisFault::ChangeFlags {
             host,
-            flags: *[Flags::OtherCluster, Flags::Expect(expect - 1), Flags::Observer, Flags::JoinOnly]
-                .choose(rng)
-                .unwrap(),
+            flags: *[
+                AlternateFlags::OtherCluster,
+                AlternateFlags::Expect(expect - 1),
+                AlternateFlags::Observer,
+                AlternateFlags::JoinOnly,
+            ]
+            .choose(rng)
+            .unwrap(),
         },
-        10 => Fault::WrongReport { host, number: rng.random() },
-        11 => Fault::Loss { thousandths: rng.random_range(50..400) },
+        10 => NemesisFault::WrongReport { host, number: rng.random() },
+        11 => NemesisFault::Loss { thousandths: rng.random_range(50..400) },
         12 => {
             let forgery = *[Forgery::Garbage, Forgery::Replayed, Forgery::Altered].choose(rng).unwrap();
-            Fault::Forge { to: host, as_if: other, forgery }
+            NemesisFault::Forge { to: host, as_if: other, forgery }
         }
         _ => {
-            let cut = cut(hosts, rng);
+            let cut = random_partition(hosts, rng);
             let (one, other) = (*cut.from.first().unwrap(), *cut.to.first().unwrap());
-            Fault::Words { cut, one, other, number: rng.random() }
+            NemesisFault::ConflictingDirectives { cut, one, other, number: rng.random() }
         }
     }
 }
 
 /// Splits the hosts into two random non-empty sides.
-fn cut(hosts: usize, rng: &mut StdRng) -> Cut {
+fn random_partition(hosts: usize, rng: &mut StdRng) -> OneWayPartition {
     let lonely = rng.random_range(0..hosts);
     let sides: Vec<bool> = (0..hosts).map(|_| rng.random()).collect();
     let is_one = |host: &usize| *host == lonely || (sides[*host] && *host != (lonely + 1) % hosts);
     let (from, to): (BTreeSet<_>, BTreeSet<_>) = (0..hosts).partition(is_one);
-    if rng.random() { Cut { from, to } } else { Cut { from: to, to: from } }
+    if rng.random() { OneWayPartition { from, to } } else { OneWayPartition { from: to, to: from } }
 }
 
-impl fmt::Display for Program {
+impl fmt::Display for FaultSchedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let keys = if self.keyed { "with a key" } else { "without a key" };
         writeln!(

@@ -11,48 +11,48 @@ use crate::{
 };
 
 /// `ETH_P_ALL` in network byte order.
-const EVERYTHING: u32 = 0x0300;
-const GOSSIP: u16 = 7946;
+const ETH_P_ALL_BE: u32 = 0x0300;
+const GOSSIP_PORT: u16 = 7946;
 /// Number of datagrams sent per fault.
-const MANY: usize = 200;
+const DATAGRAMS_PER_FAULT: usize = 200;
 /// Maximum number of captured frames kept.
-const KEPT: usize = 2_000;
+const MAX_CAPTURED_FRAMES: usize = 2_000;
 
 /// An untrusted peer and the frames that it has captured.
 #[derive(Debug)]
-pub(crate) struct Stranger {
+pub(crate) struct BridgeAttacker {
     socket: OwnedFd,
     frames: Vec<Vec<u8>>,
 }
 
-impl Stranger {
+impl BridgeAttacker {
     pub(crate) fn new() -> Self {
-        let protocol = NonZeroU32::new(EVERYTHING).map(Protocol::from_raw);
+        let protocol = NonZeroU32::new(ETH_P_ALL_BE).map(Protocol::from_raw);
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let socket = socket_with(AddressFamily::PACKET, SocketType::RAW, flags, protocol).unwrap();
         Self { socket, frames: Vec::new() }
     }
 
     /// Reads the packets captured since the last call; the kernel buffers a few hundred.
-    pub(crate) fn listen(&mut self) {
+    pub(crate) fn capture(&mut self) {
         let mut packet = [0; 2048];
         while let Ok((length, _)) = recv(&self.socket, &mut packet[..], RecvFlags::empty()) {
-            if let Some(payload) = gossip_in(&packet[..length]) {
+            if let Some(payload) = gossip_payload(&packet[..length]) {
                 self.frames.push(payload.to_vec());
             }
         }
-        let surplus = self.frames.len().saturating_sub(KEPT);
+        let surplus = self.frames.len().saturating_sub(MAX_CAPTURED_FRAMES);
         self.frames.drain(..surplus);
     }
 
     /// Sends a burst of datagrams to a host, half of them from another host's address; returns the number sent.
     pub(crate) fn send(&mut self, to: usize, as_if: usize, forgery: Forgery, rng: &mut StdRng) -> usize {
-        self.listen();
+        self.capture();
         borrow_addr(as_if, true);
         let sockets =
-            [addr(as_if), crate::network::OURS].map(|from| UdpSocket::bind((from, GOSSIP)).unwrap());
+            [addr(as_if), crate::network::OWN_ADDR].map(|from| UdpSocket::bind((from, GOSSIP_PORT)).unwrap());
         let mut sent = 0;
-        for number in 0..MANY {
+        for number in 0..DATAGRAMS_PER_FAULT {
             let mut frame = match forgery {
                 Forgery::Garbage => {
                     let mut garbage = vec![0; rng.random_range(0..1400)];
@@ -72,7 +72,7 @@ impl Stranger {
                     frame[place] = rng.random();
                 }
             }
-            sent += usize::from(sockets[number % 2].send_to(&frame, (addr(to), GOSSIP)).is_ok());
+            sent += usize::from(sockets[number % 2].send_to(&frame, (addr(to), GOSSIP_PORT)).is_ok());
         }
         borrow_addr(as_if, false);
         sent
@@ -80,10 +80,10 @@ impl Stranger {
 }
 
 /// Returns the payload after the Ethernet, IPv4 and UDP headers, if the packet is a gossip datagram.
-fn gossip_in(packet: &[u8]) -> Option<&[u8]> {
+fn gossip_payload(packet: &[u8]) -> Option<&[u8]> {
     let ip = packet.get(14..)?;
     let is_udp = packet.get(12..14)? == [8, 0] && *ip.get(9)? == 17;
     let udp = ip.get(usize::from(ip.first()? & 15) * 4..)?;
     let port = u16::from_be_bytes([*udp.get(2)?, *udp.get(3)?]);
-    (is_udp && port == GOSSIP).then(|| udp.get(8..))?
+    (is_udp && port == GOSSIP_PORT).then(|| udp.get(8..))?
 }

@@ -8,15 +8,15 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::{history::since, http::ask_etcd, node::Node};
+use crate::{history::millis_since, http::request_etcd, node::NemesisHost};
 
 /// Pause between two writes of one client.
-const EVERY: Duration = Duration::from_millis(100);
-const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);
+const BASE64_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
 /// A write that etcd has acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Write {
+pub(crate) struct AcknowledgedWrite {
     /// Millisecond of the acknowledgement.
     pub(crate) at: u64,
     pub(crate) host: usize,
@@ -26,14 +26,16 @@ pub(crate) struct Write {
 }
 
 /// Writes through one server until told to stop; returns what was acknowledged.
-pub(crate) fn write(host: usize, begin: Instant, stop: &Receiver<()>) -> Vec<Write> {
+pub(crate) fn write(host: usize, begin: Instant, stop: &Receiver<()>) -> Vec<AcknowledgedWrite> {
     let mut written = Vec::new();
-    while stop.recv_timeout(EVERY) == Err(RecvTimeoutError::Timeout) {
-        let key = format!("w/{host}/{}", since(begin));
+    while stop.recv_timeout(WRITE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        let key = format!("w/{host}/{}", millis_since(begin));
         let body = json!({ "key": base64(&key), "value": base64(&key) });
-        if let Ok((200, answer)) = ask_etcd(Node::clients(host), "/v3/kv/put", &body.to_string()) {
+        if let Ok((200, answer)) =
+            request_etcd(NemesisHost::client_addr(host), "/v3/kv/put", &body.to_string())
+        {
             let cluster = answer["header"]["cluster_id"].as_str().unwrap_or_default().to_owned();
-            written.push(Write { at: since(begin), host, key, cluster });
+            written.push(AcknowledgedWrite { at: millis_since(begin), host, key, cluster });
         }
     }
     written
@@ -42,12 +44,12 @@ pub(crate) fn write(host: usize, begin: Instant, stop: &Receiver<()>) -> Vec<Wri
 /// Returns etcd's cluster id and the existing keys, using a read that needs a leader.
 pub(crate) fn read(host: usize) -> Result<(String, BTreeSet<String>), String> {
     let body = json!({ "key": base64("w/"), "range_end": base64("w0"), "keys_only": true });
-    let (status, answer) = ask_etcd(Node::clients(host), "/v3/kv/range", &body.to_string())?;
+    let (status, answer) = request_etcd(NemesisHost::client_addr(host), "/v3/kv/range", &body.to_string())?;
     if status != 200 {
         return Err(format!("{status}: {answer}"));
     }
     let pairs = answer["kvs"].as_array().cloned().unwrap_or_default();
-    let keys = pairs.iter().map(|pair| plain(&pair["key"])).collect();
+    let keys = pairs.iter().map(|pair| decode_base64(&pair["key"])).collect();
     Ok((answer["header"]["cluster_id"].as_str().unwrap_or_default().to_owned(), keys))
 }
 
@@ -58,17 +60,17 @@ fn base64(text: &str) -> String {
             three.iter().fold(0_u32, |bits, byte| (bits << 8) | u32::from(*byte)) << (8 * (3 - three.len()));
         for digit in 0..4 {
             let index = (bits >> (18 - 6 * digit)) & 63;
-            out.push(if digit > three.len() { '=' } else { char::from(DIGITS[index as usize]) });
+            out.push(if digit > three.len() { '=' } else { char::from(BASE64_ALPHABET[index as usize]) });
         }
     }
     out
 }
 
-fn plain(value: &Value) -> String {
+fn decode_base64(value: &Value) -> String {
     let mut bytes = Vec::new();
     let (mut bits, mut count) = (0_u32, 0);
     for digit in value.as_str().unwrap_or_default().bytes() {
-        let Some(index) = DIGITS.iter().position(|known| *known == digit) else { break };
+        let Some(index) = BASE64_ALPHABET.iter().position(|known| *known == digit) else { break };
         (bits, count) = ((bits << 6) | u32::try_from(index).unwrap(), count + 6);
         if count >= 8 {
             count -= 8;
@@ -83,12 +85,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn base64_is_as_etcd_reads_it() {
+    fn base64_matches_etcd_encoding() {
         for (text, coded) in
             [("", ""), ("w", "dw=="), ("w/", "dy8="), ("w/1", "dy8x"), ("w/1/22", "dy8xLzIy")]
         {
             assert_eq!(base64(text), coded);
-            assert_eq!(plain(&Value::from(coded)), text);
+            assert_eq!(decode_base64(&Value::from(coded)), text);
         }
     }
 }

@@ -1,31 +1,31 @@
 //! Faults injected into a simulated cluster, and the failure declarations that each can explain.
 
-use crate::sim::Node;
+use crate::sim::HostIndex;
 
 /// A fault that lasts for a while.
 #[derive(Debug, Clone)]
-pub(super) enum Fault {
+pub(super) enum SoakFault {
     /// The given fraction of all datagrams is lost.
     Loss(f64),
     /// A process is paused.
-    Pause(Node),
+    Pause(HostIndex),
     /// A process is killed, and started again when the fault is over.
-    Crash(Node),
+    Crash(HostIndex),
     /// A process is killed and started again at once.
-    Restart(Node),
+    Restart(HostIndex),
     /// These members are cut off from the others.
-    Partition(Vec<Node>),
+    Partition(Vec<HostIndex>),
     /// The member's outgoing packets are dropped.
-    Mute(Node),
+    EgressLoss(HostIndex),
     /// The member's incoming packets are dropped.
-    Deaf(Node),
+    IngressLoss(HostIndex),
     /// The member leaves gracefully, and rejoins when the fault ends.
-    Leave(Node),
+    Leave(HostIndex),
     /// All processes are killed at once, and restarted.
     Blackout,
 }
 
-impl Fault {
+impl SoakFault {
     pub(super) fn name(&self) -> &'static str {
         match self {
             Self::Loss(_) => "loss",
@@ -33,22 +33,22 @@ impl Fault {
             Self::Crash(_) => "crash",
             Self::Restart(_) => "restart",
             Self::Partition(_) => "partition",
-            Self::Mute(_) => "mute",
-            Self::Deaf(_) => "deaf",
+            Self::EgressLoss(_) => "mute",
+            Self::IngressLoss(_) => "deaf",
             Self::Leave(_) => "leave",
             Self::Blackout => "blackout",
         }
     }
 
     /// Returns the members that the fault targets.
-    pub(super) fn faulty(&self) -> Vec<Node> {
+    pub(super) fn faulty(&self) -> Vec<HostIndex> {
         match self {
             Self::Loss(_) | Self::Blackout => vec![],
             Self::Pause(node)
             | Self::Crash(node)
             | Self::Restart(node)
-            | Self::Mute(node)
-            | Self::Deaf(node)
+            | Self::EgressLoss(node)
+            | Self::IngressLoss(node)
             | Self::Leave(node) => vec![*node],
             Self::Partition(side) => side.clone(),
         }
@@ -56,11 +56,11 @@ impl Fault {
 
     /// Returns true if the fault explains why `observer` declares `subject` failed. A pause does not excuse the paused
     /// member for declaring others failed.
-    pub(super) fn explains(&self, observer: Node, subject: Node) -> bool {
+    pub(super) fn explains(&self, observer: HostIndex, subject: HostIndex) -> bool {
         match self {
             Self::Loss(_) | Self::Leave(_) => false,
             Self::Pause(node) | Self::Crash(node) | Self::Restart(node) => subject == *node,
-            Self::Mute(node) | Self::Deaf(node) => subject == *node || observer == *node,
+            Self::EgressLoss(node) | Self::IngressLoss(node) => subject == *node || observer == *node,
             Self::Partition(_) => true,
             Self::Blackout => true,
         }

@@ -5,36 +5,36 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 
-use super::{Failed, Fault, Life, SECOND, Suspect};
-use crate::sim::Node;
+use super::{Failed, SECOND, SoakFault, SoakRun, Suspect};
+use crate::sim::HostIndex;
 
-impl Life {
+impl SoakRun {
     /// Returns true if the fault can start now. A process that is down or paused cannot be paused or leave.
-    fn may_begin(&self, fault: &Fault) -> bool {
-        let in_order = |node: &Node| self.world.runs(*node) && !self.world.is_paused(*node);
+    fn may_begin(&self, fault: &SoakFault) -> bool {
+        let in_order = |node: &HostIndex| self.world.is_running(*node) && !self.world.is_paused(*node);
         match fault {
-            Fault::Pause(node) | Fault::Restart(node) | Fault::Leave(node) => in_order(node),
-            Fault::Loss(_)
-            | Fault::Crash(_)
-            | Fault::Partition(_)
-            | Fault::Mute(_)
-            | Fault::Deaf(_)
-            | Fault::Blackout => true,
+            SoakFault::Pause(node) | SoakFault::Restart(node) | SoakFault::Leave(node) => in_order(node),
+            SoakFault::Loss(_)
+            | SoakFault::Crash(_)
+            | SoakFault::Partition(_)
+            | SoakFault::EgressLoss(_)
+            | SoakFault::IngressLoss(_)
+            | SoakFault::Blackout => true,
         }
     }
 
     /// Starts two to six overlapping faults, and ends them all at once.
-    fn weather_storm(&mut self) -> Result<(), String> {
+    fn run_storm(&mut self) -> Result<(), String> {
         let mut faults = Vec::new();
         for _ in 0..self.rng.random_range(2..=6) {
-            let fault = self.pick();
+            let fault = self.pick_fault();
             if self.may_begin(&fault) {
                 self.log += &format!("{:?} {fault:?}\n", self.world.elapsed());
-                *self.tally.faults.entry(fault.name()).or_default() += 1;
+                *self.stats.faults.entry(fault.name()).or_default() += 1;
                 self.begin(&fault);
                 // A restart cancels a member's pending leave.
-                if let Fault::Restart(again) = fault {
-                    faults.retain(|fault| !matches!(fault, Fault::Leave(node) if *node == again));
+                if let SoakFault::Restart(again) = fault {
+                    faults.retain(|fault| !matches!(fault, SoakFault::Leave(node) if *node == again));
                 }
                 faults.push(fault);
             }
@@ -43,21 +43,21 @@ impl Life {
         }
         self.log += &format!("{:?} over\n", self.world.elapsed());
         self.end(&faults);
-        self.check_together()?;
+        self.check_converged()?;
         self.check_decisions()
     }
 
     /// Runs storms for the given time, one minute apart.
-    pub(super) fn live_in_storms(&mut self, time: Duration) -> Result<(), String> {
+    pub(super) fn run_with_storms(&mut self, time: Duration) -> Result<(), String> {
         while self.world.elapsed() < time {
             let from = self.world.history.changes.len();
-            let weathered = self.weather_storm();
+            let weathered = self.run_storm();
             weathered.map_err(|problem| format!("{:?}\n{problem}", &self.world.history.changes[from..]))?;
             self.world.run_for(60 * SECOND);
         }
         let said = |what| self.world.history.changes.iter().filter(|change| change.status == what).count();
-        (self.tally.suspicions, self.tally.failures) = (said(Suspect), said(Failed));
-        self.tally.node_time = self.nodes.iter().map(|_| self.world.elapsed()).sum();
+        (self.stats.suspicions, self.stats.failures) = (said(Suspect), said(Failed));
+        self.stats.node_time = self.nodes.iter().map(|_| self.world.elapsed()).sum();
         Ok(())
     }
 }

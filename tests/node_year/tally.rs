@@ -8,14 +8,14 @@ use crate::campaigns::print_result;
 
 /// Statistics of one or more runs.
 #[derive(Debug, Default)]
-pub(super) struct Tally {
+pub(super) struct SoakStats {
     pub(super) node_time: Duration,
     pub(super) faults: BTreeMap<&'static str, u64>,
     pub(super) suspicions: usize,
     pub(super) failures: usize,
 }
 
-impl Tally {
+impl SoakStats {
     pub(super) fn add(&mut self, other: Self) {
         self.node_time += other.node_time;
         self.suspicions += other.suspicions;

@@ -5,14 +5,14 @@ use std::{
     process::{Command, Stdio},
 };
 
-use super::need;
-use crate::running::{Dir, program};
+use super::require_commands;
+use crate::running::{TestDir, agent_command};
 
 #[test]
-fn the_demo_brings_up_a_real_etcd_and_ends_it() {
-    need(&[("etcd", "etcd-server")]);
-    let dir = Dir::new();
-    let mut demo = program();
+fn demo_starts_and_stops_real_etcd() {
+    require_commands(&[("etcd", "etcd-server")]);
+    let dir = TestDir::new();
+    let mut demo = agent_command();
     let demo = demo.args(["demo", "--server", "etcd"]).env("TMPDIR", &dir.0).stdout(Stdio::piped());
     let mut demo = demo.spawn().unwrap();
     let mut lines = BufReader::new(demo.stdout.take().unwrap()).lines().map_while(Result::ok);

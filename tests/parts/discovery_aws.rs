@@ -15,26 +15,26 @@ use std::{
 use serde_json::Value;
 
 use crate::{
-    awaiting::{now, within},
-    cluster::{addrs, all_say, start},
+    awaiting::{now, poll_until},
+    cluster::{addrs, all_list_members, start},
     moto::Moto,
-    running::{Agent, Ended, run},
+    running::{AgentProcess, CliOutput, run},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
-const ALL: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
+const ALL_ALIVE: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
 
 /// A TCP proxy that can be told to block all traffic.
-struct Gate {
+struct BlockableProxy {
     addr: SocketAddr,
-    barred: Arc<AtomicBool>,
+    blocked: Arc<AtomicBool>,
 }
 
-impl Gate {
-    fn before(server: SocketAddr) -> Self {
+impl BlockableProxy {
+    fn in_front_of(server: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let gate = Self { addr: listener.local_addr().unwrap(), barred: Arc::default() };
-        let barred = gate.barred.clone();
+        let gate = Self { addr: listener.local_addr().unwrap(), blocked: Arc::default() };
+        let barred = gate.blocked.clone();
         // The thread ends with the test's process.
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
@@ -64,14 +64,16 @@ fn forward(mut from: TcpStream, mut to: TcpStream, barred: &Arc<AtomicBool>) {
     });
 }
 
-fn provider(agent: &Agent) -> Value {
+fn provider(agent: &AgentProcess) -> Value {
     agent.get("/v1/discovery").json()["providers"][0].clone()
 }
 
 #[test]
-fn instances_find_each_other_for_ever_though_ec2_fails_for_a_while() {
+fn instances_discover_each_other_despite_ec2_outage() {
     let moto = Moto::start();
-    let gate = Gate::before(moto.url.trim_start_matches("http://").trim_end_matches('/').parse().unwrap());
+    let gate = BlockableProxy::in_front_of(
+        moto.url.trim_start_matches("http://").trim_end_matches('/').parse().unwrap(),
+    );
     let (addrs, _) = addrs(4);
     let instances: Vec<_> = addrs.iter().map(String::as_str).collect();
     moto.fill("servers", &instances[..3]);
@@ -84,10 +86,10 @@ fn instances_find_each_other_for_ever_though_ec2_fails_for_a_while() {
     let flags = ["--retry-join", &spec, "--bootstrap-expect", "5"];
     let begin = now();
     let [a, b, c] = std::array::from_fn(|n| start(["a", "b", "c"][n], &addrs[n], &flags));
-    within(5 * SECOND, || all_say([&a, &b, &c], &ALL));
+    poll_until(5 * SECOND, || all_list_members([&a, &b, &c], &ALL_ALIVE));
     println!("all list three {:?} after the first start", begin.elapsed());
     // Each agent learns its zone from EC2 and publishes it as a tag.
-    within(5 * SECOND, || {
+    poll_until(5 * SECOND, || {
         let members = a.get("/v1/members").json();
         let zones =
             members["members"].as_array().unwrap().iter().map(|member| member["tags"]["zone"].clone());
@@ -103,31 +105,31 @@ fn instances_find_each_other_for_ever_though_ec2_fails_for_a_while() {
     // `d` has no seeds: only the others can find it.
     let d = start("d", &addrs[3], &[]);
     moto.fill("servers", &instances[3..]);
-    let all = [&ALL[..], &[("d", "alive")]].concat();
-    let (_, took) = within(40 * SECOND, || all_say([&a, &b, &c, &d], &all));
+    let all = [&ALL_ALIVE[..], &[("d", "alive")]].concat();
+    let (_, took) = poll_until(40 * SECOND, || all_list_members([&a, &b, &c, &d], &all));
     println!("found {took:?} after its instance ran");
 
-    let (before, _) = within(70 * SECOND, || {
+    let (before, _) = poll_until(70 * SECOND, || {
         let found = provider(&a);
         (found["addrs"].as_array().unwrap().len() == 4)
             .then_some(found.clone())
             .ok_or_else(|| found.to_string())
     });
-    gate.barred.store(true, Ordering::Relaxed);
-    let (failing, _) = within(90 * SECOND, || {
+    gate.blocked.store(true, Ordering::Relaxed);
+    let (failing, _) = poll_until(90 * SECOND, || {
         let found = provider(&a);
         found["error"].is_string().then_some(found.clone()).ok_or_else(|| found.to_string())
     });
     println!("meanwhile: {}", failing["error"]);
     assert_eq!(failing["addrs"], before["addrs"], "the last good answer holds");
-    assert_eq!(all_say([&a, &b, &c, &d], &all), Ok(()));
-    gate.barred.store(false, Ordering::Relaxed);
-    let (_, took) = within(90 * SECOND, || {
+    assert_eq!(all_list_members([&a, &b, &c, &d], &all), Ok(()));
+    gate.blocked.store(false, Ordering::Relaxed);
+    let (_, took) = poll_until(90 * SECOND, || {
         let found = provider(&a);
         (found["error"].is_null() && found["failures"] == 0).then_some(()).ok_or_else(|| found.to_string())
     });
     println!("asked with success {took:?} after its return");
-    assert_eq!(all_say([&a, &b, &c, &d], &all), Ok(()));
+    assert_eq!(all_list_members([&a, &b, &c, &d], &all), Ok(()));
     for agent in [&a, &b, &c, &d] {
         assert!(!agent.log().contains("status=failed"), "{}", agent.log());
         assert!(!agent.log().contains("hunter2"), "a secret in the log");
@@ -139,8 +141,8 @@ fn instances_find_each_other_for_ever_though_ec2_fails_for_a_while() {
 }
 
 #[test]
-fn a_mistyped_key_is_a_suggestion_before_anything_starts() {
+fn mistyped_provider_key_gets_suggestion_before_startup() {
     let spec = "provider=aws tag_kye=chronik tag_value=server";
     let expected = "chronik-agent: --retry-join number 1: unknown key `tag_kye` for provider=aws; did you mean `tag_key`?\n";
-    assert_eq!(run(["--retry-join", spec]), Ended::failed(64, expected));
+    assert_eq!(run(["--retry-join", spec]), CliOutput::failed(64, expected));
 }

@@ -15,20 +15,20 @@ use std::{
 use chronik_agent::bootstrap::NodeRecord;
 
 use crate::{
-    awaiting::{now, within},
-    cluster::{addrs, all_say, ever_said, start},
+    awaiting::{now, poll_until},
+    cluster::{addrs, all_list_members, ever_logged_status, start},
     environment,
-    parts::{need, need_root},
-    running::{Agent, Dir, request},
+    parts::{require_commands, require_root},
+    running::{AgentProcess, TestDir, request},
 };
 
-const ALL: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
+const ALL_ALIVE: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
 /// Recovery timeout: a failed write is retried every 5 s, and then the servers must reach agreement.
-const RECOVERED: Duration = Duration::from_secs(30);
-const BOUND: Duration = Duration::from_secs(20);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A command wrapper that creates a private mount namespace.
-const APART: [&str; 5] = ["unshare", "--mount", "sh", "-c", "exec \"$0\" \"$@\""];
+const MOUNT_NAMESPACE: [&str; 5] = ["unshare", "--mount", "sh", "-c", "exec \"$0\" \"$@\""];
 /// A command wrapper that creates a mount namespace with a tiny file system for the state directory.
 const SMALL_DISK: [&str; 5] = [
     "unshare",
@@ -38,19 +38,19 @@ const SMALL_DISK: [&str; 5] = [
     "mkdir -p DIR/state && mount -t tmpfs -o size=64k,mode=0700 tmpfs DIR/state && exec \"$0\" \"$@\"",
 ];
 
-fn need_what_breaks_disks() {
-    need_root();
-    need(&[("unshare", "util-linux"), ("nsenter", "util-linux"), ("strace", "strace")]);
+fn require_disk_fault_tools() {
+    require_root();
+    require_commands(&[("unshare", "util-linux"), ("nsenter", "util-linux"), ("strace", "strace")]);
 }
 
 /// The state directory in the agent's mount namespace.
-fn state(agent: &Agent) -> PathBuf {
+fn state(agent: &AgentProcess) -> PathBuf {
     let dir = agent.dir.0.join("state");
     PathBuf::from(format!("/proc/{}/root{}", agent.pid(), dir.display()))
 }
 
 /// Fills the disk with one file and returns its path; removing the file frees the space.
-fn fill(agent: &Agent) -> PathBuf {
+fn fill(agent: &AgentProcess) -> PathBuf {
     let path = state(agent).join("filler");
     let mut file = fs::File::create(&path).unwrap();
     let full = (0..10_000).find_map(|_| file.write_all(&[7; 512]).err()).unwrap();
@@ -59,7 +59,7 @@ fn fill(agent: &Agent) -> PathBuf {
 }
 
 /// Runs a script in the agent's mount namespace; `$0` is the state directory.
-fn run_beside(agent: &Agent, script: &str) {
+fn run_in_namespace(agent: &AgentProcess, script: &str) {
     let (pid, dir) = (agent.pid().to_string(), agent.dir.0.join("state"));
     let mut command = Command::new("nsenter");
     command.args(["--mount", "--target", &pid, "sh", "-c", script]).arg(dir);
@@ -67,10 +67,10 @@ fn run_beside(agent: &Agent, script: &str) {
 }
 
 /// A tracer that makes the agent's `fsync` calls fail or stall until it is dropped.
-struct Spoiled(Child);
+struct FsyncFaultInjector(Child);
 
-impl Spoiled {
-    fn new(agent: &Agent, what: &str) -> Self {
+impl FsyncFaultInjector {
+    fn new(agent: &AgentProcess, what: &str) -> Self {
         let mut command = Command::new("strace");
         command.args(["-f", "-o", "/dev/null", "-e", "trace=fsync", "-e", &format!("inject=fsync:{what}")]);
         let pid = agent.pid().to_string();
@@ -85,7 +85,7 @@ impl Spoiled {
     }
 }
 
-impl Drop for Spoiled {
+impl Drop for FsyncFaultInjector {
     fn drop(&mut self) {
         let pid = self.0.id().to_string();
         Command::new("kill").args(["-s", "INT", &pid]).status().ok();
@@ -93,24 +93,24 @@ impl Drop for Spoiled {
     }
 }
 
-fn bootstrap(agent: &Agent) -> serde_json::Value {
+fn bootstrap(agent: &AgentProcess) -> serde_json::Value {
     agent.get("/v1/bootstrap").json()
 }
 
 /// The message of the fault that the agent reports.
-fn fault(agent: &Agent) -> Result<String, String> {
+fn fault(agent: &AgentProcess) -> Result<String, String> {
     let said = bootstrap(agent);
     let reasons = said["reasons"].as_array().unwrap();
     let fault = reasons.iter().find(|reason| reason["code"] == "fault");
     fault.map(|fault| fault["message"].as_str().unwrap().to_owned()).ok_or_else(|| said.to_string())
 }
 
-fn no_fault(agent: &Agent) -> Result<(), String> {
+fn no_fault(agent: &AgentProcess) -> Result<(), String> {
     fault(agent).map_or(Ok(()), Err)
 }
 
 /// Returns the id of the cluster that all of these agents have decided to bootstrap or resume.
-fn founded(agents: &[&Agent]) -> Result<String, String> {
+fn agreed_cluster_id(agents: &[&AgentProcess]) -> Result<String, String> {
     let mut ids = Vec::new();
     for agent in agents {
         let said = bootstrap(agent);
@@ -131,43 +131,43 @@ fn establish(at: SocketAddr, cluster: &str, index: u32) -> (u16, String) {
     let body = format!(
         r#"{{"cluster_id":"{cluster}","config_index":{index},"voters":[{{"ordinal":1}},{{"ordinal":2}},{{"ordinal":3}}]}}"#
     );
-    let answer = request(&mut TcpStream::connect(at).unwrap(), head, &body);
-    if answer.status() == 200 { (200, String::new()) } else { answer.problem() }
+    let response = request(&mut TcpStream::connect(at).unwrap(), head, &body);
+    if response.status() == 200 { (200, String::new()) } else { response.problem() }
 }
 
-fn config_index(agent: &Agent) -> u64 {
+fn config_index(agent: &AgentProcess) -> u64 {
     bootstrap(agent)["config_index"].as_u64().unwrap()
 }
 
 /// Starts `c` by `wrapper`; returns the addresses and the seeds of all three agents, too.
-fn start_c(wrapper: &[&str]) -> (Agent, Vec<String>, String) {
+fn start_c(wrapper: &[&str]) -> (AgentProcess, Vec<String>, String) {
     let (addrs, seeds) = addrs(3);
     let flags = ["--node-name", "c", "--bind", &addrs[2], "--join", &seeds, "--bootstrap-expect", "3"];
-    (Agent::launch_by(wrapper, Dir::new(), &flags), addrs, seeds)
+    (AgentProcess::launch_wrapped(wrapper, TestDir::new(), &flags), addrs, seeds)
 }
 
 /// Starts `a` and `b`, with healthy disks.
-fn start_others(addrs: &[String], seeds: &str) -> [Agent; 2] {
+fn start_others(addrs: &[String], seeds: &str) -> [AgentProcess; 2] {
     let flags = ["--join", seeds, "--bootstrap-expect", "3"];
     [start("a", &addrs[0], &flags), start("b", &addrs[1], &flags)]
 }
 
 #[test]
-fn a_full_disk_is_named_with_its_remedy_and_nothing_is_voted_until_there_is_room() {
-    need_what_breaks_disks();
+fn full_disk_is_reported_and_blocks_voting_until_freed() {
+    require_disk_fault_tools();
     let (c, addrs, seeds) = start_c(&SMALL_DISK);
     let filler = fill(&c);
     let record = || fs::read(state(&c).join("node.json")).unwrap();
     let before = record();
     let [a, b] = start_others(&addrs, &seeds);
-    let (said, _) = within(BOUND, || fault(&c));
+    let (message, _) = poll_until(TIMEOUT, || fault(&c));
     let path = c.dir.0.join("state/node.json");
     let expected = format!(
         "--state-dir {}: cannot write it: No space left on device (os error 28); free some disk space",
         path.display()
     );
-    assert!(said.contains(&expected), "{said}");
-    within(BOUND, || all_say([&a, &b, &c], &ALL));
+    assert!(message.contains(&expected), "{message}");
+    poll_until(TIMEOUT, || all_list_members([&a, &b, &c], &ALL_ALIVE));
     assert_eq!(c.get("/livez").status(), 200);
     assert!(c.get("/metrics").body.contains("bootstrap_reason{code=\"fault\"} 1\n"));
     let attested = c.put("/v1/server", r#"{"server_id":"s3","has_state":false,"cluster_id":null}"#);
@@ -177,9 +177,9 @@ fn a_full_disk_is_named_with_its_remedy_and_nothing_is_voted_until_there_is_room
         assert_eq!(bootstrap(agent)["decision"], "wait", "three are needed, and one cannot vote");
     }
     fs::remove_file(filler).unwrap();
-    let (cluster, took) = within(RECOVERED, || founded(&[&a, &b, &c]));
+    let (cluster, took) = poll_until(RECOVERY_TIMEOUT, || agreed_cluster_id(&[&a, &b, &c]));
     eprintln!("founded {took:.2?} after there was room");
-    within(BOUND, || no_fault(&c));
+    poll_until(TIMEOUT, || no_fault(&c));
     assert_ne!(record(), before);
     let recovered = "the state file was written: this agent can vote in bootstrap again";
     assert!(c.log().contains(recovered), "{}", c.log());
@@ -191,13 +191,15 @@ fn a_full_disk_is_named_with_its_remedy_and_nothing_is_voted_until_there_is_room
     assert!(detail.starts_with("not on disk yet: ") && detail.contains("free some disk space"), "{detail}");
     assert_eq!((record(), bootstrap(&c)["established"].as_bool()), (before, Some(false)));
     fs::remove_file(filler).unwrap();
-    within(RECOVERED, || if config_index(&c) == 1 { no_fault(&c) } else { Err("not written".to_owned()) });
+    poll_until(RECOVERY_TIMEOUT, || {
+        if config_index(&c) == 1 { no_fault(&c) } else { Err("not written".to_owned()) }
+    });
     assert_eq!(bootstrap(&c)["decision"], "resume");
     assert_resets_only_if_written(&c);
 }
 
 /// Asserts that a reset that cannot be written changes nothing and says so, and that an acknowledged reset is on disk.
-fn assert_resets_only_if_written(agent: &Agent) {
+fn assert_resets_only_if_written(agent: &AgentProcess) {
     let id = || agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
     let reset = || agent.post("/v1/bootstrap/reset", r#"{"i_will_lose_data":true}"#);
     let (filler, before) = (fill(agent), id());
@@ -217,15 +219,15 @@ fn assert_resets_only_if_written(agent: &Agent) {
 }
 
 #[test]
-fn a_disk_that_is_read_only_broken_or_slow_loses_nothing_that_was_acknowledged() {
-    need_what_breaks_disks();
-    let (mut c, addrs, seeds) = start_c(&APART);
+fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
+    require_disk_fault_tools();
+    let (mut c, addrs, seeds) = start_c(&MOUNT_NAMESPACE);
     let [a, b] = start_others(&addrs, &seeds);
-    let (cluster, _) = within(BOUND, || founded(&[&a, &b, &c]));
+    let (cluster, _) = poll_until(TIMEOUT, || agreed_cluster_id(&[&a, &b, &c]));
     let id = c.get("/v1/self").json()["id"].clone();
     assert_eq!(establish(c.http, &cluster, 1), (200, String::new()));
     // The disk is read-only, as the kernel makes it after an error.
-    run_beside(&c, "mount --bind \"$0\" \"$0\" && mount -o remount,bind,ro \"$0\"");
+    run_in_namespace(&c, "mount --bind \"$0\" \"$0\" && mount -o remount,bind,ro \"$0\"");
     assert_refused(
         &c,
         &cluster,
@@ -233,26 +235,26 @@ fn a_disk_that_is_read_only_broken_or_slow_loses_nothing_that_was_acknowledged()
         "Read-only file system (os error 30); find out why it is mounted read-only",
     );
     assert!(c.get("/v1/bootstrap").json()["decision"] == "resume", "the server goes on with its data");
-    run_beside(&c, "umount \"$0\"");
-    within(RECOVERED, || no_fault(&c));
+    run_in_namespace(&c, "umount \"$0\"");
+    poll_until(RECOVERY_TIMEOUT, || no_fault(&c));
     assert_eq!(config_index(&c), 2, "what was in doubt is done");
     // The disk is broken, and the agent crashes before it recovers.
-    let broken = Spoiled::new(&c, "error=EIO");
+    let broken = FsyncFaultInjector::new(&c, "error=EIO");
     assert_refused(&c, &cluster, 3, "Input/output error (os error 5); check the disk");
-    within(BOUND, || all_say([&a, &b, &c], &ALL));
+    poll_until(TIMEOUT, || all_list_members([&a, &b, &c], &ALL_ALIVE));
     c.kill();
     drop(broken);
     c.restart();
     assert_eq!(c.get("/v1/self").json()["id"], id);
     assert!(config_index(&c) >= 2, "an acknowledged report is lost");
-    assert_eq!(founded(&[&c]), Ok(cluster.clone()));
-    let broken = Spoiled::new(&c, "error=EIO");
+    assert_eq!(agreed_cluster_id(&[&c]), Ok(cluster.clone()));
+    let broken = FsyncFaultInjector::new(&c, "error=EIO");
     assert_refused(&c, &cluster, 4, "Input/output error");
     drop(broken);
-    within(RECOVERED, || no_fault(&c));
+    poll_until(RECOVERY_TIMEOUT, || no_fault(&c));
     assert_eq!(config_index(&c), 4);
     // The disk is slow: the file and its directory are synced, 2 s each, and only the caller waits for that.
-    let slow = Spoiled::new(&c, "delay_exit=2s");
+    let slow = FsyncFaultInjector::new(&c, "delay_exit=2s");
     let (at, cluster) = (c.http, cluster.as_str());
     let asked = std::thread::scope(|scope| {
         let begin = now();
@@ -260,7 +262,7 @@ fn a_disk_that_is_read_only_broken_or_slow_loses_nothing_that_was_acknowledged()
         let mut worst = Duration::ZERO;
         while !asked.is_finished() {
             let begin = now();
-            all_say([&a, &b, &c], &ALL).unwrap();
+            all_list_members([&a, &b, &c], &ALL_ALIVE).unwrap();
             worst = worst.max(begin.elapsed());
         }
         eprintln!("three answers of three agents while the disk was slow: {worst:.2?} at worst");
@@ -272,12 +274,12 @@ fn a_disk_that_is_read_only_broken_or_slow_loses_nothing_that_was_acknowledged()
     drop(slow);
     assert_eq!(config_index(&c), 5);
     for agent in [&a, &b, &c] {
-        assert!(no_fault(agent).is_ok() && all_say([agent], &ALL).is_ok());
+        assert!(no_fault(agent).is_ok() && all_list_members([agent], &ALL_ALIVE).is_ok());
     }
 }
 
 /// Asserts that a report is not acknowledged, and that the agent reports the fault and its fix while staying live.
-fn assert_refused(agent: &Agent, cluster: &str, index: u32, why: &str) {
+fn assert_refused(agent: &AgentProcess, cluster: &str, index: u32, why: &str) {
     let (status, detail) = establish(agent.http, cluster, index);
     assert_eq!(status, 503, "{detail}");
     assert!(detail.contains(why), "{detail}");
@@ -286,16 +288,16 @@ fn assert_refused(agent: &Agent, cluster: &str, index: u32, why: &str) {
 }
 
 #[test]
-fn a_cluster_is_founded_on_a_slow_disk_and_nobody_is_called_failed() {
-    need_what_breaks_disks();
+fn cluster_bootstraps_on_slow_disk_without_failures() {
+    require_disk_fault_tools();
     let (c, addrs, seeds) = start_c(&[]);
     let sync_ms = environment::number("DISK_SYNC_MS", 1_000);
-    let _slow = Spoiled::new(&c, &format!("delay_exit={sync_ms}ms"));
+    let _slow = FsyncFaultInjector::new(&c, &format!("delay_exit={sync_ms}ms"));
     let [a, b] = start_others(&addrs, &seeds);
-    let (_, took) = within(Duration::from_secs(240), || founded(&[&a, &b, &c]));
+    let (_, took) = poll_until(Duration::from_secs(240), || agreed_cluster_id(&[&a, &b, &c]));
     eprintln!("founded in {took:.2?} where each sync of one disk takes {sync_ms} ms");
     assert!(took > Duration::from_millis(4 * sync_ms), "the disk was not slow");
     for agent in [&a, &b] {
-        assert!(!ever_said(agent, "c", "failed"), "{}", agent.log());
+        assert!(!ever_logged_status(agent, "c", "failed"), "{}", agent.log());
     }
 }

@@ -11,26 +11,26 @@ use std::{
 use serde_json::{Value, json};
 
 use crate::{
-    awaiting::within,
+    awaiting::poll_until,
     cluster,
     founding_api::{wait_for_decision, wait_until},
-    parts::need,
-    running::{Agent, Ended, program, run},
+    parts::require_commands,
+    running::{AgentProcess, CliOutput, agent_command, run},
 };
 
-pub(super) const PARTS: [(&str, &str); 2] = [("etcd", "etcd-server"), ("etcdctl", "etcd-client")];
+pub(super) const REQUIRED_COMMANDS: [(&str, &str); 2] = [("etcd", "etcd-server"), ("etcdctl", "etcd-client")];
 /// Timeout that covers an election, plus the five seconds for which etcd requires its members to be connected before it
 /// adds another.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An agent and its etcd, using their default ports on a dedicated address.
-pub(super) struct Pair {
-    pub(super) agent: Agent,
+pub(super) struct EtcdHost {
+    pub(super) agent: AgentProcess,
     pub(super) server: Option<Child>,
     pub(super) addr: String,
 }
 
-impl Pair {
+impl EtcdHost {
     pub(super) fn new(name: &str, addr: &str, seeds: &str) -> Self {
         Self::with(name, addr, seeds, &[])
     }
@@ -58,8 +58,8 @@ impl Pair {
         let data = self.data().display().to_string();
         let clients = self.client();
         let log = fs::OpenOptions::new().create(true).append(true).open(self.agent.dir.0.join("etcd.log"));
-        let server = program()
-            .args(["exec", &self.agent.at(), "--timeout", "30s"])
+        let server = agent_command()
+            .args(["exec", &self.agent.http_flag(), "--timeout", "30s"])
             .args(flags)
             .args(["--", "etcd", "--data-dir", &data, "--listen-peer-urls", &self.peer()])
             .args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients])
@@ -96,7 +96,7 @@ impl Pair {
     }
 }
 
-impl Drop for Pair {
+impl Drop for EtcdHost {
     fn drop(&mut self) {
         if let Some(server) = &mut self.server {
             server.kill().ok();
@@ -109,7 +109,7 @@ impl Drop for Pair {
 }
 
 /// Runs `etcdctl` against this etcd alone; returns its output, or its error if it fails.
-pub(super) fn etcdctl(pair: &Pair, words: &[&str]) -> Result<String, String> {
+pub(super) fn etcdctl(pair: &EtcdHost, words: &[&str]) -> Result<String, String> {
     let mut command = Command::new("etcdctl");
     command.env("ETCDCTL_API", "3").args(["--command-timeout=5s", "--endpoints", &pair.client()]);
     let output = command.args(words).stdin(Stdio::null()).output().map_err(|error| error.to_string())?;
@@ -119,15 +119,15 @@ pub(super) fn etcdctl(pair: &Pair, words: &[&str]) -> Result<String, String> {
 
 /// Waits until each of these servers can serve requests that need a leader.
 #[track_caller]
-pub(super) fn wait_for_health<'a>(pairs: impl IntoIterator<Item = &'a Pair>) {
+pub(super) fn wait_for_health<'a>(pairs: impl IntoIterator<Item = &'a EtcdHost>) {
     for pair in pairs {
         // An etcd that does not listen yet is asked again soon.
-        within(PATIENCE, || etcdctl(pair, &["--command-timeout=1s", "endpoint", "health"]));
+        poll_until(TIMEOUT, || etcdctl(pair, &["--command-timeout=1s", "endpoint", "health"]));
     }
 }
 
 /// The members that etcd at `pair` knows of, by name.
-pub(super) fn members(pair: &Pair) -> Result<Vec<Value>, String> {
+pub(super) fn members(pair: &EtcdHost) -> Result<Vec<Value>, String> {
     let list = etcdctl(pair, &["member", "list", "--write-out=json"])?;
     let list: Value = serde_json::from_str(&list).map_err(|error| error.to_string())?;
     let mut members = list["members"].as_array().cloned().unwrap_or_default();
@@ -136,15 +136,15 @@ pub(super) fn members(pair: &Pair) -> Result<Vec<Value>, String> {
 }
 
 /// Checks that `members` have the names and peer URLs of `pairs`.
-fn check_names(pairs: &[&Pair], members: &[Value]) -> Result<(), String> {
+fn check_names(pairs: &[&EtcdHost], members: &[Value]) -> Result<(), String> {
     let found: Vec<Value> =
         members.iter().map(|member| json!([member["name"], member["peerURLs"]])).collect();
-    let name = |pair: &Pair| pair.agent.get("/v1/self").json()["name"].clone();
+    let name = |pair: &EtcdHost| pair.agent.get("/v1/self").json()["name"].clone();
     let wanted: Vec<Value> = pairs.iter().map(|pair| json!([name(pair), [pair.peer()]])).collect();
     if found == wanted { Ok(()) } else { Err(format!("{found:?} instead of {wanted:?}")) }
 }
 
-pub(super) fn wait_for_quorum(pair: &Pair, voters: u64, alive: u64) {
+pub(super) fn wait_for_quorum(pair: &EtcdHost, voters: u64, alive: u64) {
     wait_until(&pair.agent, "/v1/quorum", |quorum| {
         (&quorum["status"], &quorum["voters"], &quorum["voters_alive"])
             == (&json!("quorate"), &json!(voters), &json!(alive))
@@ -154,28 +154,28 @@ pub(super) fn wait_for_quorum(pair: &Pair, voters: u64, alive: u64) {
 /// Replaces a permanently lost member as an operator would: `etcdctl member remove`, a report of the remaining voters,
 /// then `etcdctl member add`. The report must precede the new member's start, because etcd refuses an
 /// `--initial-cluster` that differs from the cluster's members.
-fn replace(dead: &str, left: &[Pair], fourth: &Pair) {
+fn replace(dead: &str, left: &[EtcdHost], fourth: &EtcdHost) {
     let listed = members(&left[0]).unwrap();
     let member = listed.iter().find(|member| member["name"] == dead).unwrap();
     let id = format!("{:x}", member["ID"].as_u64().unwrap());
-    within(PATIENCE, || etcdctl(&left[0], &["member", "remove", &id]));
+    poll_until(TIMEOUT, || etcdctl(&left[0], &["member", "remove", &id]));
     let voters: Vec<String> = left.iter().map(|pair| format!("--voter=peer={}:2380", pair.addr)).collect();
-    let at = left[0].agent.at();
+    let at = left[0].agent.http_flag();
     let report = ["bootstrap", "complete", &at, "--config-index", "2", &voters[0], &voters[1]];
     assert_eq!(run(report).code, 0);
     wait_until(&fourth.agent, "/v1/bootstrap", |answer| {
         answer["decision"] == "join" && answer["voters"].as_array().unwrap().len() == 2
     });
     let peers = format!("--peer-urls={}", fourth.peer());
-    within(PATIENCE, || etcdctl(&left[0], &["member", "add", "d", &peers]));
+    poll_until(TIMEOUT, || etcdctl(&left[0], &["member", "add", "d", &peers]));
 }
 
 /// Bootstraps a cluster of a, b and c; returns them and their seeds.
 #[track_caller]
-fn found_three() -> (Vec<Pair>, String) {
+fn bootstrap_three() -> (Vec<EtcdHost>, String) {
     let (addrs, seeds) = cluster::addrs(3);
-    let mut pairs: Vec<Pair> =
-        ["a", "b", "c"].iter().zip(&addrs).map(|(name, addr)| Pair::new(name, addr, &seeds)).collect();
+    let mut pairs: Vec<EtcdHost> =
+        ["a", "b", "c"].iter().zip(&addrs).map(|(name, addr)| EtcdHost::new(name, addr, &seeds)).collect();
     for pair in &mut pairs {
         pair.exec();
     }
@@ -184,14 +184,14 @@ fn found_three() -> (Vec<Pair>, String) {
 }
 
 #[test]
-fn etcd_is_founded_survives_a_loss_and_is_joined() {
-    need(&PARTS);
-    let (mut pairs, seeds) = found_three();
+fn etcd_bootstraps_survives_member_loss_and_accepts_new_member() {
+    require_commands(&REQUIRED_COMMANDS);
+    let (mut pairs, seeds) = bootstrap_three();
     check_names(&pairs.iter().collect::<Vec<_>>(), &members(&pairs[0]).unwrap()).unwrap();
     assert_eq!(etcdctl(&pairs[0], &["put", "key", "before"]).unwrap(), "OK\n");
     assert_eq!(etcdctl(&pairs[2], &["get", "key"]).unwrap(), "key\nbefore\n");
     let cluster = wait_for_decision(&pairs[0].agent, "bootstrap")["cluster_id"].clone();
-    assert_eq!(run(["bootstrap", "complete", &pairs[0].agent.at(), "--config-index", "1"]).code, 0);
+    assert_eq!(run(["bootstrap", "complete", &pairs[0].agent.http_flag(), "--config-index", "1"]).code, 0);
     for pair in &pairs {
         wait_for_decision(&pair.agent, "resume");
     }
@@ -212,19 +212,20 @@ fn etcd_is_founded_survives_a_loss_and_is_joined() {
         wait_for_quorum(pair, 3, 2);
     }
 
-    let mut fourth = Pair::new("d", &cluster::loopback().to_string(), &seeds);
+    let mut fourth = EtcdHost::new("d", &cluster::loopback().to_string(), &seeds);
     assert_eq!(wait_for_decision(&fourth.agent, "join")["cluster_id"], cluster);
     replace("a", &pairs, &fourth);
     fourth.exec();
     wait_for_health([&fourth]);
     // A member has no name until it has started.
-    within(PATIENCE, || check_names(&[&pairs[0], &pairs[1], &fourth], &members(&fourth)?));
+    poll_until(TIMEOUT, || check_names(&[&pairs[0], &pairs[1], &fourth], &members(&fourth)?));
     assert_eq!(etcdctl(&fourth, &["get", "key"]).unwrap(), "key\nbefore\n");
     let log = fourth.log();
     assert!(log.contains("This server is joining an existing cluster. It must first be added"), "{log}");
-    let voter = |pair: &Pair| format!("--voter=peer={}:2380", pair.addr);
+    let voter = |pair: &EtcdHost| format!("--voter=peer={}:2380", pair.addr);
     let report = [voter(&pairs[0]), voter(&pairs[1]), voter(&fourth)];
-    let complete = ["bootstrap", "complete", &pairs[0].agent.at(), "--config-index", "3"].map(str::to_owned);
+    let complete =
+        ["bootstrap", "complete", &pairs[0].agent.http_flag(), "--config-index", "3"].map(str::to_owned);
     assert_eq!(run(complete.iter().chain(&report)).code, 0);
     wait_for_decision(&fourth.agent, "resume");
     wait_for_quorum(&fourth, 3, 3);
@@ -233,13 +234,13 @@ fn etcd_is_founded_survives_a_loss_and_is_joined() {
 /// All hosts but one lose everything. While the survivor is down, enough fresh servers for a new cluster start. With
 /// the strict seed gate they wait for the survivor, and join its cluster once it is back.
 #[test]
-fn beside_one_survivor_no_second_cluster_is_founded() {
-    need(&PARTS);
-    let (mut pairs, seeds) = found_three();
+fn no_second_cluster_is_bootstrapped_while_one_survivor_exists() {
+    require_commands(&REQUIRED_COMMANDS);
+    let (mut pairs, seeds) = bootstrap_three();
     let addrs: Vec<_> = pairs.iter().map(|pair| pair.addr.clone()).collect();
     assert_eq!(etcdctl(&pairs[0], &["put", "key", "before"]).unwrap(), "OK\n");
     let cluster = wait_for_decision(&pairs[0].agent, "bootstrap")["cluster_id"].clone();
-    assert_eq!(run(["bootstrap", "complete", &pairs[0].agent.at(), "--config-index", "1"]).code, 0);
+    assert_eq!(run(["bootstrap", "complete", &pairs[0].agent.http_flag(), "--config-index", "1"]).code, 0);
     wait_for_decision(&pairs[0].agent, "resume");
     for pair in &mut pairs {
         pair.kill();
@@ -249,7 +250,7 @@ fn beside_one_survivor_no_second_cluster_is_founded() {
     drop(pairs);
 
     let fresh = [("b", addrs[1].clone()), ("c", addrs[2].clone()), ("d", cluster::loopback().to_string())];
-    let mut fresh = fresh.map(|(name, addr)| Pair::with(name, &addr, &seeds, &["--seed-gate", "strict"]));
+    let mut fresh = fresh.map(|(name, addr)| EtcdHost::with(name, &addr, &seeds, &["--seed-gate", "strict"]));
     let gated = |answer: &Value| {
         let reasons = answer["reasons"].as_array().unwrap();
         let seed = format!("{}:7946", addrs[0]);
@@ -259,7 +260,8 @@ fn beside_one_survivor_no_second_cluster_is_founded() {
         wait_until(&pair.agent, "/v1/bootstrap", gated);
     }
     // Longer than the timeout after which a non-strict seed gate would open.
-    let Ended { code, .. } = run(["wait", "--for", "bootstrap", "--timeout", "12s", &fresh[0].agent.at()]);
+    let CliOutput { code, .. } =
+        run(["wait", "--for", "bootstrap", "--timeout", "12s", &fresh[0].agent.http_flag()]);
     assert_ne!(code, 0, "a server has decided");
     for pair in &fresh {
         assert_eq!(pair.agent.get("/v1/bootstrap").json()["decision"], "wait");

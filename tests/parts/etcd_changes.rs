@@ -4,18 +4,18 @@
 use std::{fs, path::Path, process::Command};
 
 use super::{
-    etcd::PARTS,
-    need,
-    site::{Host, PATIENCE, Places, Site},
+    etcd::REQUIRED_COMMANDS,
+    require_commands,
+    site::{DocumentedCluster, DocumentedHost, Substitutions, TIMEOUT},
 };
 use crate::{
-    awaiting::within,
+    awaiting::poll_until,
     cluster,
-    founding_api::{LOOK, wait_until},
-    running::{Dir, run},
+    founding_api::{PEEK_DECISION_PATH, wait_until},
+    running::{TestDir, run},
 };
 
-const PLACES: Places = &[
+const SUBSTITUTIONS: Substitutions = &[
     ("--server etcd", "--server etcd=http://ADDR:2379"),
     ("/var/lib/etcd", "DIR/data"),
     ("http://0.0.0.0:2380", "http://ADDR:2380"),
@@ -23,13 +23,13 @@ const PLACES: Places = &[
     ("http://10.0.0.1:2379", "http://ADDR:2379"),
 ];
 
-fn site(more: &[&str]) -> Site {
-    need(&PARTS);
-    Site::of(include_str!("../../docs/servers/etcd.md"), PLACES, more)
+fn site(more: &[&str]) -> DocumentedCluster {
+    require_commands(&REQUIRED_COMMANDS);
+    DocumentedCluster::from_page(include_str!("../../docs/servers/etcd.md"), SUBSTITUTIONS, more)
 }
 
 /// Returns the members' peer addresses, as reported by the etcd at `host`.
-fn addresses(host: &Host) -> Vec<String> {
+fn addresses(host: &DocumentedHost) -> Vec<String> {
     let answer = host.agent.get("/v1/voters").json();
     let members = answer["members"].as_array().unwrap().iter();
     members.map(|member| member["address"].as_str().unwrap().to_owned()).collect()
@@ -37,43 +37,43 @@ fn addresses(host: &Host) -> Vec<String> {
 
 /// Runs the shipped systemd unit's command with the agent command from the documentation.
 #[test]
-fn the_shipped_unit_starts_an_etcd_that_votes() {
-    const OF_THE_UNIT: Places = &[
+fn shipped_systemd_unit_starts_voting_etcd() {
+    const UNIT_SUBSTITUTIONS: Substitutions = &[
         ("--server etcd", "--server etcd=http://ADDR:2379"),
         ("%S/etcd", "DIR/data"),
         ("http://0.0.0.0", "http://ADDR"),
         ("http://%H", "http://ADDR"),
     ];
-    need(&PARTS);
+    require_commands(&REQUIRED_COMMANDS);
     let (_, page) = include_str!("../../docs/servers/etcd.md").split_once("```sh\n").unwrap();
     let (agent, _) = page.split_once("chronik-agent exec").unwrap();
     let unit = include_str!("../../deploy/systemd/etcd.service");
     let exec = unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap();
-    Site::of(&format!("```sh\n{agent}{exec}\n```"), OF_THE_UNIT, &[]).found();
+    DocumentedCluster::from_page(&format!("```sh\n{agent}{exec}\n```"), UNIT_SUBSTITUTIONS, &[]).bootstrap();
 }
 
 #[test]
-fn a_spare_takes_the_place_of_a_voter_right_after_its_death_by_one_command() {
+fn one_command_replaces_just_failed_voter_with_spare() {
     let site = site(&["--voters", "3"]);
-    let mut hosts = site.found();
+    let mut hosts = site.bootstrap();
     hosts.push(site.host("d"));
     hosts[3].exec();
     hosts[3].wait_for_reason("enough_voters");
     hosts[2].kill();
-    let ended = run(["voters", "replace", "c", "--yes", &hosts[0].agent.at()]);
-    assert_eq!((ended.code, ended.out.as_str()), (0, "done\n"), "{ended:?}");
+    let ended = run(["voters", "replace", "c", "--yes", &hosts[0].agent.http_flag()]);
+    assert_eq!((ended.code, ended.stdout.as_str()), (0, "done\n"), "{ended:?}");
     hosts[0].wait_for_voters(&["a", "b", "d"]);
 }
 
 #[test]
-fn a_voter_that_comes_back_at_another_address_votes_again() {
+fn voter_rejoins_at_new_address() {
     let site = site(&[]);
-    let mut hosts = site.found();
+    let mut hosts = site.bootstrap();
     hosts[2].kill();
     let (before, after) = (hosts[2].addr.clone(), cluster::loopback().to_string());
     let mut moved = site.host_in(hosts[2].agent.dir.clone(), "c", &after);
     moved.exec();
-    within(PATIENCE, || {
+    poll_until(TIMEOUT, || {
         let found = addresses(&hosts[0]);
         let has = |addr: &str| found.contains(&format!("{addr}:2380"));
         if has(&after) && !has(&before) { Ok(()) } else { Err(format!("{found:?}")) }
@@ -85,11 +85,11 @@ fn a_voter_that_comes_back_at_another_address_votes_again() {
 /// A founder's host is lost right after bootstrap and rebuilt with its old name and address. Its empty server must not
 /// inherit the lost server's vote.
 #[test]
-fn a_new_host_at_the_place_of_a_dead_one_waits_for_a_vote_of_its_own() {
+fn rebuilt_host_does_not_inherit_lost_vote() {
     let site = site(&["--replace-failed", "5s"]);
-    let mut hosts = site.found();
+    let mut hosts = site.bootstrap();
     hosts[2].kill();
-    let mut anew = site.host_in(Dir::new(), "c", &hosts[2].addr);
+    let mut anew = site.host_in(TestDir::new(), "c", &hosts[2].addr);
     anew.exec();
     anew.wait_for_reason("voter_to_replace");
     assert!(!anew.data().join("member/snap").exists(), "it was started");
@@ -104,19 +104,20 @@ fn copy(from: &Path, to: &Path) {
 
 /// A server restored from a backup lacks the writes that it has acknowledged since.
 #[test]
-fn an_etcd_from_a_backup_is_not_started_until_an_operator_has_spoken() {
+fn etcd_restored_from_backup_waits_for_operator() {
     let site = site(&[]);
-    let mut hosts = site.found();
-    let backup = |host: &Host| host.data().with_extension("backup");
+    let mut hosts = site.bootstrap();
+    let backup = |host: &DocumentedHost| host.data().with_extension("backup");
     hosts.iter().for_each(|host| copy(&host.data(), &backup(host)));
-    let applied = |host: &Host| host.agent.get("/v1/self").json()["driver"]["applied_index"].as_u64();
+    let applied =
+        |host: &DocumentedHost| host.agent.get("/v1/self").json()["driver"]["applied_index"].as_u64();
     let before = applied(&hosts[2]);
     for number in 0..20 {
         let endpoint = format!("http://{}:2379", hosts[0].addr);
         let put = ["--endpoints", &endpoint, "put", &format!("k{number}"), "x"];
         assert!(Command::new("etcdctl").env("ETCDCTL_API", "3").args(put).output().unwrap().status.success());
     }
-    let is_seen = |host: &Host| {
+    let is_seen = |host: &DocumentedHost| {
         let now = applied(host);
         if now >= before.map(|before| before + 20) {
             Ok(())
@@ -124,7 +125,7 @@ fn an_etcd_from_a_backup_is_not_started_until_an_operator_has_spoken() {
             Err(format!("{now:?}, {before:?} before"))
         }
     };
-    hosts.iter().for_each(|host| _ = within(PATIENCE, || is_seen(host)));
+    hosts.iter().for_each(|host| _ = poll_until(TIMEOUT, || is_seen(host)));
 
     // A single restored server is replaced.
     hosts[2].kill_server();
@@ -153,26 +154,26 @@ fn an_etcd_from_a_backup_is_not_started_until_an_operator_has_spoken() {
 /// The client and peer ports of each etcd both require a certificate signed by its CA.
 #[cfg(feature = "tls")]
 #[test]
-fn members_come_and_go_over_client_certificates() {
-    const SECURED: Places = &[
+fn membership_changes_work_with_client_certificates() {
+    const TLS_SUBSTITUTIONS: Substitutions = &[
         ("--server etcd", "--server etcd=https://ADDR:2379"),
         ("/var/lib/etcd", "DIR/data"),
         ("http://0.0.0.0:2380", "https://ADDR:2380"),
         ("http://0.0.0.0:2379", "https://ADDR:2379"),
         ("http://10.0.0.1:2379", "https://ADDR:2379"),
     ];
-    need(&PARTS);
-    need(&[("openssl", "openssl")]);
-    let (dir, fourth) = (Dir::new(), cluster::loopback().to_string());
+    require_commands(&REQUIRED_COMMANDS);
+    require_commands(&[("openssl", "openssl")]);
+    let (dir, fourth) = (TestDir::new(), cluster::loopback().to_string());
     let file = |name: &str| dir.0.join(name).display().to_string();
     let (ca, cert, key) = (file("ca.pem"), file("cert.pem"), file("key.pem"));
     let more = ["--server-ca-file", &ca, "--server-cert-file", &cert, "--server-key-file", &key];
     let page = include_str!("../../docs/servers/etcd.md");
-    let mut site = Site::of(page, SECURED, &more);
+    let mut site = DocumentedCluster::from_page(page, TLS_SUBSTITUTIONS, &more);
     let addrs = site.addrs.iter().chain([&fourth]).map(String::as_str);
     // etcd checks a peer's certificate against its source address, which on loopback is 127.0.0.1.
     let addrs: Vec<&str> = addrs.chain(["127.0.0.1"]).collect();
-    super::etcd_server::certify(&dir.0, &addrs);
+    super::etcd_server::create_certificates(&dir.0, &addrs);
     site.add(
         &["--set", "scheme=https"],
         &[
@@ -192,34 +193,34 @@ fn members_come_and_go_over_client_certificates() {
             &key,
         ],
     );
-    let mut hosts = site.found();
-    hosts.push(site.host_in(Dir::new(), "d", &fourth));
+    let mut hosts = site.bootstrap();
+    hosts.push(site.host_in(TestDir::new(), "d", &fourth));
     hosts[3].exec();
     hosts[0].wait_for_voters(&["a", "b", "c", "d"]);
-    let ended = run(["voters", "remove", "d", "--yes", &hosts[0].agent.at()]);
-    assert_eq!((ended.code, ended.out.as_str()), (0, "done\n"), "{ended:?}");
+    let ended = run(["voters", "remove", "d", "--yes", &hosts[0].agent.http_flag()]);
+    assert_eq!((ended.code, ended.stdout.as_str()), (0, "done\n"), "{ended:?}");
     hosts[0].wait_for_voters(&["a", "b", "c"]);
 }
 
 /// An etcd that had not written a byte has lost nothing.
 #[test]
-fn an_etcd_whose_first_start_failed_votes_once_the_reason_is_gone() {
-    site(&[]).found_with_taken(2380);
-    site(&[]).found_with_all_taken(2380);
+fn etcd_becomes_voter_after_failed_first_start() {
+    site(&[]).bootstrap_with_port_conflict(2380);
+    site(&[]).bootstrap_with_port_conflict_on_all(2380);
 }
 
 /// The files that etcd wrote before it died are not a Raft log, and it has acknowledged nothing.
 #[test]
-fn an_etcd_that_died_before_its_log_was_whole_begins_anew() {
-    need(&[("strace", "strace")]);
+fn etcd_with_incomplete_log_starts_afresh() {
+    require_commands(&[("strace", "strace")]);
     let site = site(&[]);
     let mut hosts = site.hosts();
-    hosts[..2].iter_mut().for_each(Host::exec);
+    hosts[..2].iter_mut().for_each(DocumentedHost::exec);
     let dies = "inject=fallocate:signal=KILL:when=1";
     hosts[2].exec_under(&["strace", "-f", "-o", "/dev/null", "-e", dies]);
     let begun = hosts[2].data().join("member/snap/db");
-    within(PATIENCE, || if begun.exists() { Ok(()) } else { Err("no etcd has begun".to_owned()) });
-    wait_until(&hosts[0].agent, LOOK, |answer| answer["established"] == true);
+    poll_until(TIMEOUT, || if begun.exists() { Ok(()) } else { Err("no etcd has begun".to_owned()) });
+    wait_until(&hosts[0].agent, PEEK_DECISION_PATH, |answer| answer["established"] == true);
     hosts[2].kill_server();
     hosts[2].exec();
     hosts[0].wait_for_voters(&["a", "b", "c"]);

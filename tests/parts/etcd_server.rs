@@ -5,21 +5,21 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::{
-    etcd::{PARTS, PATIENCE, Pair, etcdctl, members, wait_for_health, wait_for_quorum},
-    need,
+    etcd::{EtcdHost, REQUIRED_COMMANDS, TIMEOUT, etcdctl, members, wait_for_health, wait_for_quorum},
+    require_commands,
 };
 use crate::{
-    awaiting::within,
+    awaiting::poll_until,
     cluster,
-    founding_api::{LOOK, wait_until},
+    founding_api::{PEEK_DECISION_PATH, wait_until},
 };
 
 /// Bootstraps agents with a driver, each running etcd through `exec` without a template or data directory flag.
 #[track_caller]
-fn found(names: &[&str]) -> (Vec<Pair>, String) {
+fn bootstrap_hosts(names: &[&str]) -> (Vec<EtcdHost>, String) {
     let (addrs, seeds) = cluster::addrs(names.len());
-    let mut pairs: Vec<Pair> =
-        names.iter().zip(&addrs).map(|(name, addr)| pair(name, addr, &seeds)).collect();
+    let mut pairs: Vec<EtcdHost> =
+        names.iter().zip(&addrs).map(|(name, addr)| start_host(name, addr, &seeds)).collect();
     for pair in &mut pairs {
         pair.exec_with(&[]);
     }
@@ -27,13 +27,13 @@ fn found(names: &[&str]) -> (Vec<Pair>, String) {
     (pairs, seeds)
 }
 
-fn pair(name: &str, addr: &str, seeds: &str) -> Pair {
-    Pair::with(name, addr, seeds, &["--server", &format!("etcd=http://{addr}:2379")])
+fn start_host(name: &str, addr: &str, seeds: &str) -> EtcdHost {
+    EtcdHost::with(name, addr, seeds, &["--server", &format!("etcd=http://{addr}:2379")])
 }
 
 #[track_caller]
-fn wait_for_report(pair: &Pair, decision: &str, voters: usize) -> Value {
-    wait_until(&pair.agent, LOOK, |answer| {
+fn wait_for_report(pair: &EtcdHost, decision: &str, voters: usize) -> Value {
+    wait_until(&pair.agent, PEEK_DECISION_PATH, |answer| {
         answer["decision"] == decision
             && answer["established"] == true
             && answer["voters"].as_array().is_some_and(|listed| {
@@ -44,14 +44,14 @@ fn wait_for_report(pair: &Pair, decision: &str, voters: usize) -> Value {
 
 /// Waits until the driver's status satisfies a condition, and returns it.
 #[track_caller]
-fn wait_for_driver(pair: &Pair, is_so: impl Fn(&Value) -> bool) -> Value {
+fn wait_for_driver(pair: &EtcdHost, is_so: impl Fn(&Value) -> bool) -> Value {
     wait_until(&pair.agent, "/v1/self", |answer| is_so(&answer["driver"]))["driver"].clone()
 }
 
 #[test]
-fn a_cluster_is_reported_by_itself_and_so_is_a_loss() {
-    need(&PARTS);
-    let (mut pairs, seeds) = found(&["a", "b", "c"]);
+fn driver_reports_cluster_and_member_loss() {
+    require_commands(&REQUIRED_COMMANDS);
+    let (mut pairs, seeds) = bootstrap_hosts(&["a", "b", "c"]);
     for pair in &pairs {
         let answer = wait_for_report(pair, "resume", 3);
         assert_eq!(answer["reasons"], json!([]));
@@ -78,11 +78,11 @@ fn a_cluster_is_reported_by_itself_and_so_is_a_loss() {
         wait_for_quorum(pair, 3, 2);
     }
     let driver = wait_for_driver(&pairs[2], |driver| driver["answers"] == false);
-    let trouble = driver["troubles"][0].as_str().unwrap();
+    let problem = driver["troubles"][0].as_str().unwrap();
     let place = format!("etcd at {}", pairs[2].client());
     assert!(
-        trouble.starts_with(&place) && trouble.contains("start the server, or set --server to"),
-        "{trouble}"
+        problem.starts_with(&place) && problem.contains("start the server, or set --server to"),
+        "{problem}"
     );
 
     // Restarted with its data, the server resumes.
@@ -94,7 +94,7 @@ fn a_cluster_is_reported_by_itself_and_so_is_a_loss() {
     pairs[2].kill_server();
     fs::remove_dir_all(pairs[2].data().join("member")).unwrap();
     pairs[2].exec_with(&[]);
-    wait_until(&pairs[2].agent, LOOK, |answer| {
+    wait_until(&pairs[2].agent, PEEK_DECISION_PATH, |answer| {
         answer["decision"] == "wait" && answer["reasons"][0]["code"] == "server_state_lost"
     });
     pairs[2].kill_server();
@@ -103,13 +103,13 @@ fn a_cluster_is_reported_by_itself_and_so_is_a_loss() {
     let listed = members(&pairs[0]).unwrap();
     let lost = listed.iter().find(|member| member["name"] == "c").unwrap();
     let lost = format!("{:x}", lost["ID"].as_u64().unwrap());
-    within(PATIENCE, || etcdctl(&pairs[0], &["member", "remove", &lost]));
+    poll_until(TIMEOUT, || etcdctl(&pairs[0], &["member", "remove", &lost]));
     wait_for_report(&pairs[1], "resume", 2);
-    let mut fourth = pair("d", &cluster::loopback().to_string(), &seeds);
-    wait_until(&fourth.agent, LOOK, |answer| answer["reasons"][0]["code"] == "not_admitted");
+    let mut fourth = start_host("d", &cluster::loopback().to_string(), &seeds);
+    wait_until(&fourth.agent, PEEK_DECISION_PATH, |answer| answer["reasons"][0]["code"] == "not_admitted");
     let peers = format!("--peer-urls={}", fourth.peer());
-    within(PATIENCE, || etcdctl(&pairs[0], &["member", "add", "d", &peers]));
-    wait_until(&fourth.agent, LOOK, |answer| {
+    poll_until(TIMEOUT, || etcdctl(&pairs[0], &["member", "add", "d", &peers]));
+    wait_until(&fourth.agent, PEEK_DECISION_PATH, |answer| {
         answer["voters"].as_array().is_some_and(|voters| voters.len() == 3)
     });
     fourth.exec_with(&[]);
@@ -120,9 +120,9 @@ fn a_cluster_is_reported_by_itself_and_so_is_a_loss() {
 }
 
 #[test]
-fn an_etcd_of_another_cluster_reports_nothing_and_is_told_so() {
-    need(&PARTS);
-    let (mut pairs, _seeds) = found(&["a", "b", "c"]);
+fn etcd_of_other_cluster_is_diagnosed_and_not_reported() {
+    require_commands(&REQUIRED_COMMANDS);
+    let (mut pairs, _seeds) = bootstrap_hosts(&["a", "b", "c"]);
     for pair in &pairs {
         wait_for_report(pair, "resume", 3);
     }
@@ -138,37 +138,37 @@ fn an_etcd_of_another_cluster_reports_nothing_and_is_told_so() {
         .stderr(std::process::Stdio::null())
         .spawn();
     pairs[2].server = Some(server.unwrap());
-    wait_until(&pairs[2].agent, LOOK, |answer| {
+    wait_until(&pairs[2].agent, PEEK_DECISION_PATH, |answer| {
         answer["decision"] == "wait" && answer["reasons"][0]["code"] == "server_disagrees"
     });
     // While etcd is starting, it may cut a response short.
     wait_for_driver(&pairs[2], |driver| {
-        let trouble = driver["troubles"][0].as_str().unwrap_or_default();
-        trouble.contains("is in the wrong cluster") && trouble.contains(&client)
+        let problem = driver["troubles"][0].as_str().unwrap_or_default();
+        problem.contains("is in the wrong cluster") && problem.contains(&client)
     });
     let answer = wait_for_report(&pairs[0], "resume", 3);
     assert_eq!(answer["reasons"], json!([]), "the others go on");
 }
 
 #[test]
-fn a_driver_that_asks_the_server_of_another_agent_says_so() {
-    need(&PARTS);
-    let (pairs, seeds) = found(&["a", "b", "c"]);
+fn driver_detects_server_of_other_agent() {
+    require_commands(&REQUIRED_COMMANDS);
+    let (pairs, seeds) = bootstrap_hosts(&["a", "b", "c"]);
     wait_for_report(&pairs[0], "resume", 3);
     let wrong = ["--server", &format!("etcd={}", pairs[0].client())];
-    let lost = Pair::with("d", &cluster::loopback().to_string(), &seeds, &wrong);
+    let lost = EtcdHost::with("d", &cluster::loopback().to_string(), &seeds, &wrong);
     let expected = format!(
         "etcd at {} is the local server of agent a: point --server at this agent's local server",
         pairs[0].client()
     );
     wait_for_driver(&lost, |driver| driver["troubles"] == json!([expected]));
-    wait_until(&lost.agent, LOOK, |answer| answer["reasons"][0]["code"] == "not_admitted");
+    wait_until(&lost.agent, PEEK_DECISION_PATH, |answer| answer["reasons"][0]["code"] == "not_admitted");
     assert_eq!(lost.agent.get("/v1/self").json()["server"], Value::Null, "it attests nothing");
 }
 
 /// Creates a CA and a certificate for these addresses signed by it, as files in this directory.
 #[cfg(feature = "tls")]
-pub(super) fn certify(dir: &std::path::Path, addrs: &[&str]) {
+pub(super) fn create_certificates(dir: &std::path::Path, addrs: &[&str]) {
     let addrs = addrs.join(",IP:");
     let script = format!(
         "openssl req -x509 -newkey rsa:2048 -nodes -keyout ca.key -out ca.pem -subj /CN=ca -days 2 &&
@@ -182,10 +182,10 @@ pub(super) fn certify(dir: &std::path::Path, addrs: &[&str]) {
 
 #[cfg(feature = "tls")]
 #[test]
-fn check_parses_certificates_and_matches_the_key() {
-    need(&[("openssl", "openssl")]);
-    let dir = crate::running::Dir::new();
-    certify(&dir.0, &["127.0.0.1"]);
+fn check_parses_certificates_and_matches_key() {
+    require_commands(&[("openssl", "openssl")]);
+    let dir = crate::running::TestDir::new();
+    create_certificates(&dir.0, &["127.0.0.1"]);
     for name in ["ca.pem", "cert.pem", "key.pem"] {
         let pem = fs::read_to_string(dir.0.join(name)).unwrap();
         dir.file(name, &format!("\u{feff}{}", pem.replace('\n', " \r\n  ")));
@@ -200,7 +200,8 @@ fn check_parses_certificates_and_matches_the_key() {
             "--check --bind 127.0.0.1:0 --http 127.0.0.1:0 --state-dir state --server etcd=https://127.0.0.1:2379 \
              --server-ca-file {ca} --server-cert-file cert.pem --server-key-file {key}"
         );
-        let output = crate::running::program().current_dir(&dir.0).args(words.split(' ')).output().unwrap();
+        let output =
+            crate::running::agent_command().current_dir(&dir.0).args(words.split(' ')).output().unwrap();
         let error = String::from_utf8(output.stderr).unwrap();
         assert!(output.status.code() == Some(code) && error.contains(cause), "{ca} {key}: {error}");
     }
@@ -208,12 +209,12 @@ fn check_parses_certificates_and_matches_the_key() {
 
 #[cfg(feature = "tls")]
 #[test]
-fn an_etcd_that_wants_certificates_is_asked_by_tls() {
-    need(&PARTS);
-    need(&[("openssl", "openssl")]);
+fn driver_queries_etcd_over_mutual_tls() {
+    require_commands(&REQUIRED_COMMANDS);
+    require_commands(&[("openssl", "openssl")]);
     let addr = cluster::loopback().to_string();
-    let dir = crate::running::Dir::new();
-    certify(&dir.0, &[&addr]);
+    let dir = crate::running::TestDir::new();
+    create_certificates(&dir.0, &[&addr]);
     let file = |name: &str| dir.0.join(name).display().to_string();
     let (url, ca, cert, key) =
         (format!("https://{addr}:2379"), file("ca.pem"), file("cert.pem"), file("key.pem"));
@@ -221,9 +222,9 @@ fn an_etcd_that_wants_certificates_is_asked_by_tls() {
     let with_ca = ["--bootstrap-expect", "1", "--server", &server, "--server-ca-file", &ca];
     let own = ["--server-cert-file", &cert, "--server-key-file", &key];
     let agent = cluster::start("a", &addr, &[&with_ca[..], &own].concat());
-    let mut pair = Pair { agent, server: None, addr: addr.clone() };
-    let started = crate::running::program()
-        .args(["exec", &pair.agent.at(), "--", "etcd", "--data-dir", pair.data().to_str().unwrap()])
+    let mut pair = EtcdHost { agent, server: None, addr: addr.clone() };
+    let started = crate::running::agent_command()
+        .args(["exec", &pair.agent.http_flag(), "--", "etcd", "--data-dir", pair.data().to_str().unwrap()])
         .args([
             "--listen-peer-urls",
             &pair.peer(),
@@ -245,19 +246,19 @@ fn an_etcd_that_wants_certificates_is_asked_by_tls() {
         let right = fs::read(file(name)).unwrap();
         fs::write(file(name), "no PEM").unwrap();
         let driver = wait_for_driver(&pair, |driver| driver["answers"] == false);
-        let trouble = driver["troubles"][0].as_str().unwrap();
+        let problem = driver["troubles"][0].as_str().unwrap();
         assert!(
-            trouble.contains(&url)
-                && trouble.contains("cannot be reached over TLS")
-                && trouble.contains(name),
-            "{trouble}"
+            problem.contains(&url)
+                && problem.contains("cannot be reached over TLS")
+                && problem.contains(name),
+            "{problem}"
         );
         fs::write(file(name), right).unwrap();
         wait_for_driver(&pair, |driver| driver["answers"] == true);
     }
     // A certificate of a different CA.
-    let other = crate::running::Dir::new();
-    certify(&other.0, &[&addr]);
+    let other = crate::running::TestDir::new();
+    create_certificates(&other.0, &[&addr]);
     fs::copy(other.0.join("ca.pem"), file("ca.pem")).unwrap();
     let driver = wait_for_driver(&pair, |driver| driver["answers"] == false);
     assert!(driver["troubles"][0].as_str().unwrap().contains("invalid peer certificate"), "{driver}");

@@ -3,18 +3,18 @@
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use super::{
-    etcd::{PARTS, PATIENCE, Pair, etcdctl, members, wait_for_health},
-    need,
+    etcd::{EtcdHost, REQUIRED_COMMANDS, TIMEOUT, etcdctl, members, wait_for_health},
+    require_commands,
 };
 use crate::{
-    awaiting::within,
+    awaiting::poll_until,
     cluster,
-    founding_api::{LOOK, wait_until},
-    running::{Dir, run},
+    founding_api::{PEEK_DECISION_PATH, wait_until},
+    running::{TestDir, run},
 };
 
 /// Writes the documented hook programs to files; the second line of each gives its name.
-fn write_programs(page: &str, dir: &Dir) -> String {
+fn write_programs(page: &str, dir: &TestDir) -> String {
     let programs: Vec<&str> = page.split("```sh\n#!/bin/sh\n").skip(1).collect();
     for program in &programs {
         let (program, _) = program.split_once("```").unwrap();
@@ -28,27 +28,32 @@ fn write_programs(page: &str, dir: &Dir) -> String {
 }
 
 /// The names of the members at `pair`.
-fn names(pair: &Pair) -> Result<Vec<String>, String> {
+fn names(pair: &EtcdHost) -> Result<Vec<String>, String> {
     let name = |member: &serde_json::Value| member["name"].as_str().unwrap_or("-").to_owned();
     Ok(members(pair)?.iter().map(name).collect())
 }
 
 #[test]
-fn an_etcd_grows_and_shrinks_by_three_programs() {
-    need(&PARTS);
-    let dir = Dir::new();
+fn etcd_grows_and_shrinks_via_hooks() {
+    require_commands(&REQUIRED_COMMANDS);
+    let dir = TestDir::new();
     let server = write_programs(include_str!("../../docs/servers/hooks.md"), &dir);
-    let key = dir.group_key();
+    let key = dir.gossip_key_file();
     let (addrs, seeds) = cluster::addrs(3);
     let pair = |name: &str, addr: &str| {
-        Pair::with(name, addr, &seeds, &["--server", &server, "--encrypt-key-file", &key, "--voters", "5"])
+        EtcdHost::with(
+            name,
+            addr,
+            &seeds,
+            &["--server", &server, "--encrypt-key-file", &key, "--voters", "5"],
+        )
     };
-    let mut pairs: Vec<Pair> =
+    let mut pairs: Vec<EtcdHost> =
         ["a", "b", "c"].iter().zip(&addrs).map(|(name, addr)| pair(name, addr)).collect();
-    pairs.iter_mut().for_each(Pair::exec);
+    pairs.iter_mut().for_each(EtcdHost::exec);
     wait_for_health(&pairs);
     pairs.iter().for_each(|pair| {
-        wait_until(&pair.agent, LOOK, |answer| {
+        wait_until(&pair.agent, PEEK_DECISION_PATH, |answer| {
             answer["decision"] == "resume" && answer["established"] == true
         });
     });
@@ -56,15 +61,15 @@ fn an_etcd_grows_and_shrinks_by_three_programs() {
 
     let mut fourth = pair("d", &cluster::loopback().to_string());
     fourth.exec();
-    within(PATIENCE * 2, || match names(&pairs[0])? {
+    poll_until(TIMEOUT * 2, || match names(&pairs[0])? {
         found if found == ["a", "b", "c", "d"] => Ok(()),
         found => Err(format!("{found:?}")),
     });
     wait_for_health([&fourth]);
     assert_eq!(etcdctl(&fourth, &["get", "key"]).unwrap(), "key\nbefore\n");
 
-    within(PATIENCE, || {
-        let ended = run(["voters", "remove", "d", "--yes", &pairs[0].agent.at()]);
+    poll_until(TIMEOUT, || {
+        let ended = run(["voters", "remove", "d", "--yes", &pairs[0].agent.http_flag()]);
         if ended.code == 0 { Ok(()) } else { Err(format!("{ended:?}")) }
     });
     assert_eq!(names(&pairs[0]).unwrap(), ["a", "b", "c"]);

@@ -12,18 +12,18 @@ use std::{
 
 use serde_json::Value;
 
-use super::need;
+use super::require_commands;
 use crate::{
-    awaiting::within,
+    awaiting::poll_until,
     cluster::{addrs, loopback, start},
     daemon::Daemon,
-    founding_api::{established, places},
-    running::{Agent, Dir, request},
+    founding_api::{agent_slots, establish_cluster},
+    running::{AgentProcess, TestDir, request},
 };
 
-const PARTS: [(&str, &str); 2] = [("prometheus", "prometheus"), ("promtool", "prometheus")];
+const REQUIRED_COMMANDS: [(&str, &str); 2] = [("prometheus", "prometheus"), ("promtool", "prometheus")];
 
-fn deployed(file: &str) -> String {
+fn deploy_path(file: &str) -> String {
     format!("{}/deploy/{file}", env!("CARGO_MANIFEST_DIR"))
 }
 
@@ -34,10 +34,10 @@ fn metrics(text: &str) -> BTreeSet<&str> {
 }
 
 #[test]
-fn the_rules_and_the_metrics_are_as_promtool_wants_them() {
-    need(&PARTS);
+fn alert_rules_and_metrics_pass_promtool() {
+    require_commands(&REQUIRED_COMMANDS);
     let tested = Command::new("promtool")
-        .args(["test", "rules", &deployed("prometheus/alerts_test.yaml")])
+        .args(["test", "rules", &deploy_path("prometheus/alerts_test.yaml")])
         .output()
         .unwrap();
     assert!(tested.status.success(), "{}", String::from_utf8_lossy(&tested.stderr));
@@ -46,7 +46,7 @@ fn the_rules_and_the_metrics_are_as_promtool_wants_them() {
     let (agent, _peer) = (start("a", &addrs[0], &flags), start("b", &addrs[1], &flags));
     // Round-trip times appear only after a peer has been probed.
     let median = "# TYPE chronik_agent_rtt_seconds summary\nchronik_agent_rtt_seconds{quantile=\"0.5\"} ";
-    let (shown, _) = within(Duration::from_secs(30), || {
+    let (shown, _) = poll_until(Duration::from_secs(30), || {
         let page = agent.get("/metrics").body;
         if page.contains(median) { Ok(page) } else { Err(page) }
     });
@@ -62,7 +62,7 @@ fn the_rules_and_the_metrics_are_as_promtool_wants_them() {
     assert_eq!((checked.status.code(), String::from_utf8_lossy(&checked.stderr).trim()), (Some(0), ""));
     let there = metrics(&shown);
     for file in ["prometheus/alerts.yaml", "grafana/chronik-agent.json"] {
-        let text = fs::read_to_string(deployed(file)).unwrap();
+        let text = fs::read_to_string(deploy_path(file)).unwrap();
         let unknown: Vec<_> = metrics(&text).difference(&there).copied().collect();
         assert_eq!(unknown, Vec::<&str>::new(), "{file}");
     }
@@ -72,13 +72,13 @@ fn the_rules_and_the_metrics_are_as_promtool_wants_them() {
 struct Prometheus {
     at: String,
     _daemon: Daemon,
-    _dir: Dir,
+    _dir: TestDir,
 }
 
 impl Prometheus {
-    fn watch(agents: &[&Agent]) -> Self {
-        let (dir, at) = (Dir::new(), format!("{}:9090", loopback()));
-        let rules = fs::read_to_string(deployed("prometheus/alerts.yaml")).unwrap();
+    fn watch(agents: &[&AgentProcess]) -> Self {
+        let (dir, at) = (TestDir::new(), format!("{}:9090", loopback()));
+        let rules = fs::read_to_string(deploy_path("prometheus/alerts.yaml")).unwrap();
         let at_once =
             |line: &str| if line.trim().starts_with("for: ") { "        for: 0s" } else { line }.to_owned();
         dir.file("alerts.yaml", &rules.lines().map(at_once).collect::<Vec<_>>().join("\n"));
@@ -109,9 +109,9 @@ impl Prometheus {
 
 /// The remaining alerts need a broken disk or a split brain, so only promtool tests their rules.
 #[test]
-fn outages_fire_the_alerts() {
-    need(&PARTS);
-    let (mut agents, _) = established(&places(3));
+fn outages_fire_alerts() {
+    require_commands(&REQUIRED_COMMANDS);
+    let (mut agents, _) = establish_cluster(&agent_slots(3));
     let flags = ["--bootstrap-expect", "3", "--retry-join", "no-such-host.invalid"];
     let lonely = start("lonely", &loopback().to_string(), &flags);
     let prometheus = Prometheus::watch(&[&agents[0], &agents[1], &agents[2], &lonely]);
@@ -120,13 +120,13 @@ fn outages_fire_the_alerts() {
         let wanted: BTreeSet<_> = wanted.iter().map(|name| format!("ChronikAgent{name}")).collect();
         if fired == wanted { Ok(()) } else { Err(format!("{fired:?}")) }
     };
-    within(Duration::from_secs(30), || says(&["ProviderFails", "ServerWaits"]));
+    poll_until(Duration::from_secs(30), || says(&["ProviderFails", "ServerWaits"]));
     // A server reports its state twice and then stops reporting.
     for _ in 0..2 {
         let report = agents[0].put("/v1/server", r#"{"server_id": "s1", "has_state": true}"#);
         assert_eq!(report.status(), 200, "{}", report.body);
     }
-    agents[1..].iter_mut().for_each(Agent::kill);
+    agents[1..].iter_mut().for_each(AgentProcess::kill);
     let all = ["Down", "ProviderFails", "QuorumLost", "ServerSilent", "ServerWaits", "VoterMissing"];
-    within(Duration::from_secs(90), || says(&all));
+    poll_until(Duration::from_secs(90), || says(&all));
 }

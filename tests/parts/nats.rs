@@ -13,28 +13,28 @@ use data_encoding::BASE64;
 use serde_json::{Value, json};
 
 use super::{
-    need,
-    service::Service,
-    site::{Host, PATIENCE, Site, Writer},
+    require_commands,
+    service::SupervisedService,
+    site::{BackgroundWriter, DocumentedCluster, DocumentedHost, TIMEOUT},
 };
-use crate::{awaiting::within, founding_api::wait_until, running::run};
+use crate::{awaiting::poll_until, founding_api::wait_until, running::run};
 
-const PARTS: [(&str, &str); 1] = [("nats-server", "nats-server")];
+const REQUIRED_COMMANDS: [(&str, &str); 1] = [("nats-server", "nats-server")];
 
-fn site(more: &[&str]) -> Site {
-    need(&PARTS);
+fn site(more: &[&str]) -> DocumentedCluster {
+    require_commands(&REQUIRED_COMMANDS);
     let places = &[("--server nats", "--server nats=nats://ADDR:4222"), ("/var/lib/nats", "DIR/data")];
-    Site::of(include_str!("../../docs/servers/nats.md"), places, more)
+    DocumentedCluster::from_page(include_str!("../../docs/servers/nats.md"), places, more)
 }
 
 /// A minimal client that speaks the NATS text protocol to one server.
-struct Client {
+struct NatsTestClient {
     stream: BufReader<TcpStream>,
     /// The subject on which replies arrive.
     inbox: String,
 }
 
-impl Client {
+impl NatsTestClient {
     fn open(addr: &str) -> io::Result<Self> {
         let stream = TcpStream::connect((addr, 4222))?;
         stream.set_read_timeout(Some(Duration::from_secs(2)))?;
@@ -59,7 +59,7 @@ impl Client {
     }
 
     /// Publishes a request or a stream message, and returns the reply.
-    fn ask(&mut self, subject: &str, body: &str) -> io::Result<Value> {
+    fn request(&mut self, subject: &str, body: &str) -> io::Result<Value> {
         let request = format!("PUB {subject} {} {}\r\n{body}\r\n", self.inbox, body.len());
         self.send(&request)?;
         loop {
@@ -78,36 +78,38 @@ impl Client {
 
 /// Creates a stream with three replicas, and starts writing numbers to it through these hosts. Each number is recorded
 /// with its sequence number.
-fn write_at(hosts: &[Host]) -> Writer<(u32, u64)> {
+fn start_writer(hosts: &[DocumentedHost]) -> BackgroundWriter<(u32, u64)> {
     let stream = json!({"name": "S", "subjects": ["s"], "num_replicas": 3}).to_string();
-    within(PATIENCE, || {
-        let made = Client::open(&hosts[0].addr).and_then(|mut it| it.ask("$JS.API.STREAM.CREATE.S", &stream));
+    poll_until(TIMEOUT, || {
+        let made = NatsTestClient::open(&hosts[0].addr)
+            .and_then(|mut it| it.request("$JS.API.STREAM.CREATE.S", &stream));
         made.map_err(|error| error.to_string()).and_then(|made| match made["config"]["name"].as_str() {
             Some("S") => Ok(()),
             _ => Err(made.to_string()),
         })
     });
     // An acknowledged message shows that the replicas have elected a leader, so a host may fail from then on.
-    within(PATIENCE, || {
-        let wrote = Client::open(&hosts[0].addr).and_then(|mut it| it.ask("s", "first"));
+    poll_until(TIMEOUT, || {
+        let wrote = NatsTestClient::open(&hosts[0].addr).and_then(|mut it| it.request("s", "first"));
         let wrote = wrote.map_err(|error| error.to_string())?;
         if wrote["seq"].is_u64() { Ok(()) } else { Err(wrote.to_string()) }
     });
     let addrs: Vec<String> = hosts.iter().map(|host| host.addr.clone()).collect();
     let mut addrs = addrs.into_iter().cycle();
     let mut client = None;
-    Writer::start(move |number| {
-        let mut open = client.take().or_else(|| Client::open(&addrs.next()?).ok())?;
-        let answer = open.ask("s", &number.to_string()).ok()?;
+    BackgroundWriter::start(move |number| {
+        let mut open = client.take().or_else(|| NatsTestClient::open(&addrs.next()?).ok())?;
+        let answer = open.request("s", &number.to_string()).ok()?;
         client = Some(open);
         Some((number, answer["seq"].as_u64()?))
     })
 }
 
 /// Waits until the stream has some messages and all three replicas are up to date.
-fn wait_until_whole(host: &Host) {
-    within(PATIENCE, || {
-        let told = Client::open(&host.addr).and_then(|mut it| it.ask("$JS.API.STREAM.INFO.S", ""));
+fn wait_for_replicas(host: &DocumentedHost) {
+    poll_until(TIMEOUT, || {
+        let told =
+            NatsTestClient::open(&host.addr).and_then(|mut it| it.request("$JS.API.STREAM.INFO.S", ""));
         let told = told.map_err(|error| error.to_string())?;
         let replicas = told["cluster"]["replicas"].as_array().cloned().unwrap_or_default();
         let has_all = |replica: &Value| replica["current"] == true && replica["offline"] != true;
@@ -122,19 +124,19 @@ fn wait_until_whole(host: &Host) {
 
 /// Stops a client, and checks that every acknowledged message still exists; returns their number.
 #[track_caller]
-fn check(writer: Writer<(u32, u64)>, host: &Host) -> usize {
-    let acknowledged = writer.end();
+fn check_writes(writer: BackgroundWriter<(u32, u64)>, host: &DocumentedHost) -> usize {
+    let acknowledged = writer.finish();
     check_all(&acknowledged, host);
     acknowledged.len()
 }
 
 /// Checks that each of these messages can still be read from the server at `host`.
 #[track_caller]
-fn check_all(acknowledged: &[(u32, u64)], host: &Host) {
-    within(PATIENCE, || {
-        let mut client = Client::open(&host.addr).map_err(|error| error.to_string())?;
+fn check_all(acknowledged: &[(u32, u64)], host: &DocumentedHost) {
+    poll_until(TIMEOUT, || {
+        let mut client = NatsTestClient::open(&host.addr).map_err(|error| error.to_string())?;
         for (number, place) in acknowledged {
-            let message = client.ask("$JS.API.STREAM.MSG.GET.S", &json!({"seq": place}).to_string());
+            let message = client.request("$JS.API.STREAM.MSG.GET.S", &json!({"seq": place}).to_string());
             let message = message.map_err(|error| error.to_string())?;
             if message["message"]["data"] != BASE64.encode(number.to_string().as_bytes()) {
                 return Err(format!("{number} of {} is lost: {message}", acknowledged.len()));
@@ -145,42 +147,42 @@ fn check_all(acknowledged: &[(u32, u64)], host: &Host) {
 }
 
 #[test]
-fn a_dead_nats_is_replaced() {
+fn failed_nats_server_is_replaced() {
     let site = site(&["--replace-failed", "5s"]);
-    let mut hosts = site.found();
-    let writer = write_at(&hosts[..2]);
+    let mut hosts = site.bootstrap();
+    let writer = start_writer(&hosts[..2]);
 
     // One host fails permanently, and a new one is started.
     hosts[2].kill();
     hosts.push(site.host("d"));
     hosts[3].exec();
-    let said = hosts[3].wait_for_reason("voter_to_replace");
-    assert!(said.starts_with("voter c is gone and not replaced yet"), "{said}");
+    let message = hosts[3].wait_for_reason("voter_to_replace");
+    assert!(message.starts_with("voter c is gone and not replaced yet"), "{message}");
     hosts[0].wait_for_voters(&["a", "b", "d"]);
 
     // The old host returns with its data, and is not readmitted.
     hosts[2].agent.restart();
     hosts[2].exec();
     hosts[2].wait_for_reason("removed_voter");
-    check(writer, &hosts[0]);
+    check_writes(writer, &hosts[0]);
 }
 
 /// This is not tested after another server's failure: on a busy machine, NATS 2.9 may lose a stream that was just
 /// copied to a new server.
 #[test]
-fn a_lost_disk_of_a_nats_is_filled_again() {
+fn nats_recovers_from_disk_loss() {
     let site = site(&[]);
-    let mut hosts = site.found();
-    let writer = write_at(&hosts);
-    wait_until_whole(&hosts[0]);
+    let mut hosts = site.bootstrap();
+    let writer = start_writer(&hosts);
+    wait_for_replicas(&hosts[0]);
 
     // All servers stop, and one returns without its disk, so the leader knows it only by its id. They shut down
     // gracefully, because NATS loses recently acknowledged writes if all servers are killed at once. Nothing is written
     // meanwhile: a write held only by the last two servers would be lost with one of them.
-    let acknowledged = writer.end();
-    hosts.iter_mut().for_each(Host::stop_server);
+    let acknowledged = writer.finish();
+    hosts.iter_mut().for_each(DocumentedHost::stop_server);
     fs::remove_dir_all(hosts[1].data()).unwrap();
-    hosts.iter_mut().for_each(Host::exec);
+    hosts.iter_mut().for_each(DocumentedHost::exec);
     hosts[1].wait_for_reason("server_state_lost");
     hosts[2].command(&["voters", "replace", "b", "--yes"]);
     hosts[0].wait_for_voters(&["a", "b", "c"]);
@@ -188,29 +190,29 @@ fn a_lost_disk_of_a_nats_is_filled_again() {
 }
 
 #[test]
-fn more_voters_are_admitted_where_they_are_wanted_and_leave_for_good() {
+fn extra_voters_are_admitted_and_can_leave_permanently() {
     let site = site(&["--voters", "5"]);
-    let mut hosts = site.found();
-    let writer = write_at(&hosts);
+    let mut hosts = site.bootstrap();
+    let writer = start_writer(&hosts);
     hosts.extend([site.host("d"), site.host("e")]);
-    hosts[3..].iter_mut().for_each(Host::exec);
+    hosts[3..].iter_mut().for_each(DocumentedHost::exec);
     hosts[0].wait_for_voters(&["a", "b", "c", "d", "e"]);
-    let ended = run(["leave", "--for-good", &hosts[4].agent.at()]);
-    assert_eq!((ended.code, ended.out.as_str()), (0, "the agent has left and is stopping\n"), "{ended:?}");
+    let ended = run(["leave", "--for-good", &hosts[4].agent.http_flag()]);
+    assert_eq!((ended.code, ended.stdout.as_str()), (0, "the agent has left and is stopping\n"), "{ended:?}");
     hosts[0].wait_for_voters(&["a", "b", "c", "d"]);
-    check(writer, &hosts[3]);
+    check_writes(writer, &hosts[3]);
 }
 
 #[test]
-fn a_nats_that_does_not_know_its_agent_is_started_by_exec_instead() {
+fn manually_started_nats_is_fixed_by_starting_with_exec() {
     let site = site(&[]);
-    let mut hosts = site.found();
+    let mut hosts = site.bootstrap();
     hosts[2].kill_server();
     let by_hand = format!("listen: {}:4222\nauthorization {{ user: me, password: secret }}\n", hosts[2].addr);
     let by_hand = hosts[2].agent.dir.file("by-hand.conf", &by_hand);
     let mut command = Command::new("nats-server");
     command.args(["--config", &by_hand]);
-    hosts[2].server = Some(Service::start(command));
+    hosts[2].server = Some(SupervisedService::start(command));
     wait_until(&hosts[2].agent, "/v1/self", |answer| {
         answer["driver"]["troubles"].to_string().contains("start NATS with `chronik-agent exec`")
     });
@@ -221,7 +223,7 @@ fn a_nats_that_does_not_know_its_agent_is_started_by_exec_instead() {
 }
 
 #[test]
-fn a_nats_whose_first_start_failed_votes_once_the_reason_is_gone() {
-    site(&[]).found_with_taken(4222);
-    site(&[]).found_with_all_taken(4222);
+fn nats_becomes_voter_after_failed_first_start() {
+    site(&[]).bootstrap_with_port_conflict(4222);
+    site(&[]).bootstrap_with_port_conflict_on_all(4222);
 }

@@ -4,16 +4,16 @@ use std::{path::Path, process::Command};
 
 use serde_json::{Value, json};
 
-use super::need;
-use crate::cluster::trio;
+use super::require_commands;
+use crate::cluster::start_trio;
 
 #[test]
-fn the_page_shows_a_death_and_is_for_everybody() {
-    need(&[("chromium", "chromium")]);
+fn web_ui_shows_failure_and_is_accessible() {
+    require_commands(&[("chromium", "chromium")]);
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
     let python = tests.join(".venv/bin/python");
     assert!(python.exists(), "tests/.venv is missing: run tests/venv once, which makes it with python3");
-    let agents = trio(&["--profile", "local"]);
+    let agents = start_trio(&["--profile", "local"]);
     let page = format!("http://{}/ui", agents[0].http);
     let mut browser = Command::new(python);
     let looked =

@@ -9,15 +9,15 @@ use std::{
 
 use serde_json::Value;
 
-use super::need;
+use super::require_commands;
 use crate::{
-    awaiting::within,
+    awaiting::poll_until,
     daemon::{Daemon, free_port},
-    running::{Agent, Dir},
+    running::{AgentProcess, TestDir},
 };
 
 const PAGE: &str = include_str!("../../docs/how-to/proxy.md");
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns the documented example for this proxy, with this test's addresses substituted.
 fn example(language: &str, addresses: [(&str, String); 2]) -> String {
@@ -39,7 +39,7 @@ fn curl(url: &str, more: &[&str]) -> Result<String, String> {
 /// Asserts that the web UI, API responses and events pass through the proxy.
 fn check(port: u16) {
     let at = format!("http://127.0.0.1:{port}/agent/");
-    let (page, _) = within(PATIENCE, || curl(&at, &[]));
+    let (page, _) = poll_until(TIMEOUT, || curl(&at, &[]));
     assert!(page.contains("<title>"), "{page}");
     let members: Value = serde_json::from_str(&curl(&format!("{at}v1/members"), &[]).unwrap()).unwrap();
     assert_eq!(members["members"][0]["name"], "box");
@@ -59,9 +59,9 @@ fn check(port: u16) {
 }
 
 #[test]
-fn the_api_and_its_page_work_under_a_path_of_nginx() {
-    need(&[("nginx", "nginx-light"), ("curl", "curl")]);
-    let (agent, dir, port) = (Agent::start(&[]), Dir::new(), free_port());
+fn api_and_ui_work_under_nginx_path_prefix() {
+    require_commands(&[("nginx", "nginx-light"), ("curl", "curl")]);
+    let (agent, dir, port) = (AgentProcess::start(&[]), TestDir::new(), free_port());
     let addresses = [("127.0.0.1:7947", agent.http.to_string()), ("listen 8080", format!("listen {port}"))];
     let server = example("nginx", addresses);
     let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
@@ -75,9 +75,9 @@ fn the_api_and_its_page_work_under_a_path_of_nginx() {
 }
 
 #[test]
-fn the_api_and_its_page_work_under_a_path_of_haproxy() {
-    need(&[("haproxy", "haproxy"), ("curl", "curl")]);
-    let (agent, dir, port) = (Agent::start(&[]), Dir::new(), free_port());
+fn api_and_ui_work_under_haproxy_path_prefix() {
+    require_commands(&[("haproxy", "haproxy"), ("curl", "curl")]);
+    let (agent, dir, port) = (AgentProcess::start(&[]), TestDir::new(), free_port());
     let addresses = [("127.0.0.1:7947", agent.http.to_string()), (":8081", format!(":{port}"))];
     let file = dir.file("haproxy.cfg", &example("haproxy", addresses));
     let _haproxy = Daemon::start(Command::new("haproxy").args(["-V", "-db", "-f", &file]), "epoll");
@@ -85,13 +85,13 @@ fn the_api_and_its_page_work_under_a_path_of_haproxy() {
 }
 
 #[test]
-fn the_api_and_its_page_work_under_a_path_of_envoy() {
+fn api_and_ui_work_under_envoy_path_prefix() {
     let Some(program) = std::env::var_os("ENVOY") else {
         eprintln!("NOT TESTED, since ENVOY does not name it: the real envoy");
         return;
     };
-    need(&[("curl", "curl")]);
-    let (agent, dir, port) = (Agent::start(&[]), Dir::new(), free_port());
+    require_commands(&[("curl", "curl")]);
+    let (agent, dir, port) = (AgentProcess::start(&[]), TestDir::new(), free_port());
     let here = format!("address: {}, port_value: {}", agent.http.ip(), agent.http.port());
     let addresses =
         [("address: 127.0.0.1, port_value: 7947", here), ("port_value: 8082", format!("port_value: {port}"))];

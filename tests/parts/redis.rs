@@ -9,25 +9,26 @@ use std::{
 };
 
 use super::{
-    need,
-    site::{Host, PASSWORD, PATIENCE, Site, Writer},
+    require_commands,
+    site::{BackgroundWriter, DocumentedCluster, DocumentedHost, PASSWORD, TIMEOUT},
 };
 use crate::{
-    awaiting::within,
-    running::{Dir, run},
+    awaiting::poll_until,
+    running::{TestDir, run},
 };
 
 const PAGE: &str = include_str!("../../docs/servers/redis.md");
-const PARTS: [(&str, &str); 2] = [("redis-server", "redis-server"), ("redis-sentinel", "redis-sentinel")];
+const REQUIRED_COMMANDS: [(&str, &str); 2] =
+    [("redis-server", "redis-server"), ("redis-sentinel", "redis-sentinel")];
 
-fn site(more: &[&str]) -> Site {
-    need(&PARTS);
+fn site(more: &[&str]) -> DocumentedCluster {
+    require_commands(&REQUIRED_COMMANDS);
     let places = &[("--server redis", "--server redis=redis://ADDR:6379"), ("/var/lib/redis", "DIR/data")];
-    Site::of(PAGE, places, more)
+    DocumentedCluster::from_page(PAGE, places, more)
 }
 
 /// Authenticates, sends these commands, and returns the first line of each reply.
-fn ask(addr: &str, commands: &[&str]) -> io::Result<Vec<String>> {
+fn send_commands(addr: &str, commands: &[&str]) -> io::Result<Vec<String>> {
     let stream = TcpStream::connect((addr, 6379))?;
     stream.set_read_timeout(Some(Duration::from_secs(2)))?;
     let mut stream = BufReader::new(stream);
@@ -43,12 +44,12 @@ fn ask(addr: &str, commands: &[&str]) -> io::Result<Vec<String>> {
 }
 
 /// Starts writing numbers to the current master. A write counts as acknowledged once a replica has it.
-fn write_at(hosts: &[Host]) -> Writer<u32> {
+fn start_writer(hosts: &[DocumentedHost]) -> BackgroundWriter<u32> {
     let addrs: Vec<String> = hosts.iter().map(|host| host.addr.clone()).collect();
     let (mut addrs, mut addr) = (addrs.into_iter().cycle(), None);
-    Writer::start(move |number| {
+    BackgroundWriter::start(move |number| {
         let at: String = addr.take().or_else(|| addrs.next())?;
-        let replies = ask(&at, &[&format!("SET k{number} {number}"), "WAIT 1 1000"]).ok()?;
+        let replies = send_commands(&at, &[&format!("SET k{number} {number}"), "WAIT 1 1000"]).ok()?;
         let is_written = replies[0] == "+OK" && replies[1] != ":0";
         addr = is_written.then_some(at);
         is_written.then_some(number)
@@ -57,12 +58,12 @@ fn write_at(hosts: &[Host]) -> Writer<u32> {
 
 /// Stops a client, and checks that every acknowledged number still exists at `host`; returns their count.
 #[track_caller]
-fn check(writer: Writer<u32>, host: &Host) -> usize {
-    let acknowledged = writer.end();
+fn check_writes(writer: BackgroundWriter<u32>, host: &DocumentedHost) -> usize {
+    let acknowledged = writer.finish();
     let keys: Vec<String> = acknowledged.iter().map(|number| format!("EXISTS k{number}")).collect();
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-    within(PATIENCE, || {
-        let replies = ask(&host.addr, &keys).map_err(|error| error.to_string())?;
+    poll_until(TIMEOUT, || {
+        let replies = send_commands(&host.addr, &keys).map_err(|error| error.to_string())?;
         let lost = replies.iter().filter(|reply| *reply != ":1").count();
         if lost == 0 { Ok(()) } else { Err(format!("{lost} of {} are lost", keys.len())) }
     });
@@ -71,24 +72,25 @@ fn check(writer: Writer<u32>, host: &Host) -> usize {
 
 /// Returns the index of the host whose server is the master.
 #[track_caller]
-fn master(hosts: &[Host]) -> usize {
-    let leads = |host: &Host| {
+fn master(hosts: &[DocumentedHost]) -> usize {
+    let leads = |host: &DocumentedHost| {
         let answer = host.agent.get("/v1/self").json();
         answer["driver"]["leader"]["id"] == answer["id"]
     };
-    let (at, _) = within(PATIENCE, || hosts.iter().position(leads).ok_or_else(|| "nobody leads".to_owned()));
+    let (at, _) =
+        poll_until(TIMEOUT, || hosts.iter().position(leads).ok_or_else(|| "nobody leads".to_owned()));
     at
 }
 
 #[test]
-fn a_dead_master_is_replaced_and_a_lost_disk_is_filled_again() {
+fn redis_recovers_from_master_failure_and_disk_loss() {
     let site = site(&["--replace-failed", "5s"]);
-    let mut hosts = site.found();
+    let mut hosts = site.bootstrap();
     let at = master(&hosts);
     let dead = ["a", "b", "c"][at];
     let living: Vec<&str> = ["a", "b", "c", "d"].into_iter().filter(|name| *name != dead).collect();
     hosts.swap(0, at);
-    let writer = write_at(&hosts);
+    let writer = start_writer(&hosts);
 
     // The master fails permanently, and a new host is started.
     hosts[0].kill();
@@ -106,40 +108,40 @@ fn a_dead_master_is_replaced_and_a_lost_disk_is_filled_again() {
     hosts[3].lose_disk();
     hosts[1].command(&["voters", "replace", "d", "--yes"]);
     hosts[1].wait_for_voters(&living);
-    check(writer, &hosts[3]);
+    check_writes(writer, &hosts[3]);
 }
 
 /// A master that started with an empty directory would have its replicas throw away what they hold.
 #[test]
-fn a_master_that_lost_its_disk_does_not_empty_the_others() {
+fn master_with_lost_disk_does_not_wipe_replicas() {
     let site = site(&[]);
-    let mut hosts = site.found();
+    let mut hosts = site.bootstrap();
     let at = master(&hosts);
     hosts.swap(0, at);
-    let writer = write_at(&hosts);
+    let writer = start_writer(&hosts);
     hosts[0].lose_disk();
     let next = master(&hosts[1..]);
-    check(writer, &hosts[1 + next]);
+    check_writes(writer, &hosts[1 + next]);
 }
 
 #[test]
-fn a_lost_majority_of_redis_is_recovered_by_one_command_and_grows_again() {
+fn one_command_recovers_lost_redis_quorum_and_cluster_regrows() {
     let site = site(&["--replace-failed", "5s"]);
-    let mut hosts = site.found();
+    let mut hosts = site.bootstrap();
     let at = master(&hosts);
     hosts.swap(0, at);
-    let writer = write_at(&hosts);
+    let writer = start_writer(&hosts);
     // Keep a replica, which has all acknowledged writes.
-    within(PATIENCE, || {
-        ask(&hosts[1].addr, &["GET k20"])
+    poll_until(TIMEOUT, || {
+        send_commands(&hosts[1].addr, &["GET k20"])
             .map_err(|it| it.to_string())
             .and_then(|it| if it[0] == "$2" { Ok(()) } else { Err(it[0].clone()) })
     });
     hosts[0].kill();
     hosts[2].kill();
     let kept = hosts[1].agent.get("/v1/self").json()["name"].as_str().unwrap().to_owned();
-    let at = hosts[1].agent.at();
-    within(PATIENCE, || {
+    let at = hosts[1].agent.http_flag();
+    poll_until(TIMEOUT, || {
         let ended = run([
             "voters",
             "recover",
@@ -161,24 +163,24 @@ fn a_lost_majority_of_redis_is_recovered_by_one_command_and_grows_again() {
         hosts[at].agent.restart();
         hosts[at].exec();
         hosts[at].wait_for_reason("removed_voter");
-        hosts[at].empty();
+        hosts[at].delete_data();
     }
     // A single server admits no other automatically, because it would be unavailable until the second one runs.
     hosts[1].command(&["voters", "add", others[0], "--yes"]);
     hosts[1].wait_for_voters(&["a", "b", "c"]);
-    check(writer, &hosts[0]);
+    check_writes(writer, &hosts[0]);
 
     // Run the documented commands that restore the previous write settings.
     let (_, last) = PAGE.rsplit_once("```sh\n").unwrap();
     let (last, _) = last.split_once("```").unwrap();
-    let dir = Dir::new();
-    let last = last.replace("/etc/chronik-agent/secret", &dir.private("secret", PASSWORD));
+    let dir = TestDir::new();
+    let last = last.replace("/etc/chronik-agent/secret", &dir.private_file("secret", PASSWORD));
     let last = last.replace("redis-cli", &format!("redis-cli -h {}", hosts[1].addr));
-    let said = Command::new("sh").args(["-c", &last]).output().unwrap();
-    assert_eq!(String::from_utf8_lossy(&said.stdout), "OK\nOK\n", "{said:?}");
+    let output = Command::new("sh").args(["-c", &last]).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "OK\nOK\n", "{output:?}");
 }
 
 #[test]
-fn a_redis_whose_first_start_failed_votes_once_the_reason_is_gone() {
-    site(&[]).found_with_all_taken(6379);
+fn redis_becomes_voter_after_failed_first_start() {
+    site(&[]).bootstrap_with_port_conflict_on_all(6379);
 }

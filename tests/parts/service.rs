@@ -13,21 +13,21 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::site::PATIENCE;
-use crate::awaiting::within;
+use super::site::TIMEOUT;
+use crate::awaiting::poll_until;
 
 /// Delay before a restart: the `RestartSec` of those units.
-const REST: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// A supervised program.
-pub(super) struct Service {
+pub(super) struct SupervisedService {
     /// The id of the current process.
-    process: Arc<AtomicU32>,
-    ends: Sender<()>,
-    keeper: JoinHandle<()>,
+    pid: Arc<AtomicU32>,
+    stop_sender: Sender<()>,
+    supervisor: JoinHandle<()>,
 }
 
-impl Service {
+impl SupervisedService {
     pub(super) fn start(mut command: Command) -> Self {
         let mut child = command.spawn().unwrap();
         let process = Arc::new(AtomicU32::new(child.id()));
@@ -36,34 +36,34 @@ impl Service {
         let keeper = std::thread::spawn(move || {
             loop {
                 child.wait().unwrap();
-                if end.recv_timeout(REST) != Err(RecvTimeoutError::Timeout) {
+                if end.recv_timeout(RESTART_DELAY) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
                 child = command.spawn().unwrap();
                 present.store(child.id(), Ordering::Relaxed);
             }
         });
-        Self { process, ends, keeper }
+        Self { pid: process, stop_sender: ends, supervisor: keeper }
     }
 
     /// Returns the id of the current process, which changes with each restart.
-    pub(super) fn process(&self) -> u32 {
-        self.process.load(Ordering::Relaxed)
+    pub(super) fn pid(&self) -> u32 {
+        self.pid.load(Ordering::Relaxed)
     }
 
     /// Stops the program with this signal, and does not restart it.
-    pub(super) fn end(self, signal: Signal) {
-        self.ends.send(()).ok();
+    pub(super) fn stop(self, signal: Signal) {
+        self.stop_sender.send(()).ok();
         let mut told = None;
-        within(PATIENCE, || {
+        poll_until(TIMEOUT, || {
             // It may have been started once more in between.
-            let process = Some(self.process());
+            let process = Some(self.pid());
             if told != process {
                 let id = process.and_then(|id| Pid::from_raw(id.try_into().ok()?)).unwrap();
                 kill_process(id, signal).ok();
                 told = process;
             }
-            if self.keeper.is_finished() { Ok(()) } else { Err(format!("{process:?} goes on")) }
+            if self.supervisor.is_finished() { Ok(()) } else { Err(format!("{process:?} goes on")) }
         });
     }
 }

@@ -18,18 +18,18 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 
-use super::service::Service;
+use super::service::SupervisedService;
 use crate::{
-    awaiting::{now, within},
+    awaiting::{now, poll_until},
     cluster,
-    founding_api::{LOOK, wait_until},
-    running::{Agent, Dir, program, run},
+    founding_api::{PEEK_DECISION_PATH, wait_until},
+    running::{AgentProcess, TestDir, agent_command, run},
 };
 
 /// Timeout for a membership change, including all its starts and elections, while five other such clusters are running.
-pub(super) const PATIENCE: Duration = Duration::from_secs(180);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(180);
 /// Interval between writes, which leaves CPU time for the servers.
-const PACE: Duration = Duration::from_millis(10);
+const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 /// Placeholders that each documented example must contain, and that the tests replace.
 const SEEDS: &str = "provider=dns name=_chronik._udp.example.com";
 const KEY: &str = "/etc/chronik-agent/key";
@@ -39,46 +39,46 @@ const SECRET: &str = "/etc/chronik-agent/secret";
 pub(super) const PASSWORD: &str = "hush";
 
 /// Pairs of documented text and its replacement in a test; `ADDR` and `DIR` expand to the host's address and directory.
-pub(super) type Places = &'static [(&'static str, &'static str)];
+pub(super) type Substitutions = &'static [(&'static str, &'static str)];
 
 /// The commands of one documentation page, for a set of hosts that discover each other.
-pub(super) struct Site {
+pub(super) struct DocumentedCluster {
     /// The commands of the page's first example: the agent, the server's `exec`, then any companion processes.
     commands: Vec<String>,
-    places: Places,
+    substitutions: Substitutions,
     /// Extra arguments for the agent, for `exec`, and for the server.
-    more: [Vec<String>; 3],
+    extra_args: [Vec<String>; 3],
     pub(super) addrs: Vec<String>,
     key: String,
     secret: String,
-    _dir: Dir,
+    _dir: TestDir,
 }
 
 /// An agent and its local server, which `exec` starts.
-pub(super) struct Host {
-    pub(super) agent: Agent,
+pub(super) struct DocumentedHost {
+    pub(super) agent: AgentProcess,
     pub(super) addr: String,
-    pub(super) server: Option<Service>,
+    pub(super) server: Option<SupervisedService>,
     exec: Vec<String>,
-    beside: Vec<String>,
+    companions: Vec<String>,
     /// One process group for each of the server's companion commands.
     groups: Vec<Child>,
 }
 
-impl Site {
+impl DocumentedCluster {
     /// Parses the first example of this page; the agents get `more` as extra flags.
-    pub(super) fn of(page: &str, places: Places, more: &[&str]) -> Self {
+    pub(super) fn from_page(page: &str, places: Substitutions, more: &[&str]) -> Self {
         let (_, example) = page.split_once("```sh\n").unwrap();
         let (example, _) = example.split_once("```").unwrap();
         for (piece, _) in places.iter().chain(&[(SEEDS, ""), (KEY, "")]) {
             assert!(example.contains(piece), "the page has no {piece}");
         }
-        let dir = Dir::new();
-        let [key, secret] = [dir.group_key(), dir.private("secret", &format!("{PASSWORD}\n"))];
+        let dir = TestDir::new();
+        let [key, secret] = [dir.gossip_key_file(), dir.private_file("secret", &format!("{PASSWORD}\n"))];
         Self {
             commands: example.replace("\\\n", " ").lines().map(str::to_owned).collect(),
-            places,
-            more: [owned(more), vec![], vec![]],
+            substitutions: places,
+            extra_args: [owned(more), vec![], vec![]],
             addrs: cluster::addrs(3).0,
             key,
             secret,
@@ -89,21 +89,21 @@ impl Site {
     /// Adds arguments for `exec`, and for the server that it starts.
     #[cfg(feature = "tls")]
     pub(super) fn add(&mut self, exec: &[&str], server: &[&str]) {
-        self.more[1].extend(owned(exec));
-        self.more[2].extend(owned(server));
+        self.extra_args[1].extend(owned(exec));
+        self.extra_args[2].extend(owned(server));
     }
 
     /// Starts the agents of hosts `a`, `b`, `c` and so on, but not their servers.
-    pub(super) fn hosts(&self) -> Vec<Host> {
+    pub(super) fn hosts(&self) -> Vec<DocumentedHost> {
         let names = ["a", "b", "c", "d", "e"].into_iter().zip(&self.addrs);
-        names.map(|(name, addr)| self.host_in(Dir::new(), name, addr)).collect()
+        names.map(|(name, addr)| self.host_in(TestDir::new(), name, addr)).collect()
     }
 
     /// Bootstraps a cluster of hosts `a`, `b` and `c`.
     #[track_caller]
-    pub(super) fn found(&self) -> Vec<Host> {
+    pub(super) fn bootstrap(&self) -> Vec<DocumentedHost> {
         let mut hosts = self.hosts();
-        hosts.iter_mut().for_each(Host::exec);
+        hosts.iter_mut().for_each(DocumentedHost::exec);
         for host in &hosts {
             host.wait_for_voters(&["a", "b", "c"]);
             // A first start must not be reported as an outage.
@@ -115,26 +115,26 @@ impl Site {
     /// Bootstraps a cluster of `a`, `b` and `c`, with this port occupied on `c` until the others have established the
     /// cluster.
     #[track_caller]
-    pub(super) fn found_with_taken(&self, port: u16) {
+    pub(super) fn bootstrap_with_port_conflict(&self, port: u16) {
         let mut hosts = self.hosts();
         let in_its_place = TcpListener::bind((hosts[2].addr.as_str(), port)).unwrap();
-        hosts.iter_mut().for_each(Host::exec);
-        wait_until(&hosts[2].agent, LOOK, |answer| answer["established"] == true);
+        hosts.iter_mut().for_each(DocumentedHost::exec);
+        wait_until(&hosts[2].agent, PEEK_DECISION_PATH, |answer| answer["established"] == true);
         drop(in_its_place);
         hosts[0].wait_for_voters(&["a", "b", "c"]);
     }
 
     /// Bootstraps a cluster of `a`, `b` and `c`, with this port occupied on all hosts until a server has failed.
     #[track_caller]
-    pub(super) fn found_with_all_taken(&self, port: u16) {
+    pub(super) fn bootstrap_with_port_conflict_on_all(&self, port: u16) {
         let mut hosts = self.hosts();
-        let take = |host: &Host| TcpListener::bind((host.addr.as_str(), port)).unwrap();
+        let take = |host: &DocumentedHost| TcpListener::bind((host.addr.as_str(), port)).unwrap();
         let in_their_place: Vec<TcpListener> = hosts.iter().map(take).collect();
-        hosts.iter_mut().for_each(Host::exec);
-        let process = |host: &Host| host.server.as_ref().unwrap().process();
+        hosts.iter_mut().for_each(DocumentedHost::exec);
+        let process = |host: &DocumentedHost| host.server.as_ref().unwrap().pid();
         let first: Vec<u32> = hosts.iter().map(process).collect();
         // Only the first Redis founder is started at this point; the others wait for it.
-        within(PATIENCE, || {
+        poll_until(TIMEOUT, || {
             let has_failed = hosts.iter().map(process).ne(first.iter().copied());
             if has_failed { Ok(()) } else { Err("no server has failed".to_owned()) }
         });
@@ -143,32 +143,33 @@ impl Site {
     }
 
     /// Starts an additional host's agent.
-    pub(super) fn host(&self, name: &str) -> Host {
-        self.host_in(Dir::new(), name, &cluster::loopback().to_string())
+    pub(super) fn host(&self, name: &str) -> DocumentedHost {
+        self.host_in(TestDir::new(), name, &cluster::loopback().to_string())
     }
 
     /// Starts the agent of a host that keeps its state in this directory.
-    pub(super) fn host_in(&self, dir: impl Into<Rc<Dir>>, name: &str, addr: &str) -> Host {
+    pub(super) fn host_in(&self, dir: impl Into<Rc<TestDir>>, name: &str, addr: &str) -> DocumentedHost {
         let dir = dir.into();
         let place = dir.0.display().to_string();
         let seeds = format!("provider=static addrs={}", self.addrs.join(","));
         let fill = |command: &String| {
-            let placed = self.places.iter().fold(command.clone(), |text, (from, to)| text.replace(from, to));
+            let placed =
+                self.substitutions.iter().fold(command.clone(), |text, (from, to)| text.replace(from, to));
             let placed = placed.replace("ADDR", addr).replace("DIR", &place);
             placed.replace(SEEDS, &seeds).replace(KEY, &self.key).replace(SECRET, &self.secret)
         };
         let filled: Vec<String> = self.commands.iter().map(fill).collect();
         let [agent, exec, beside @ ..] = filled.as_slice() else { panic!("{filled:?}") };
-        let [for_agent, for_exec, for_server] = &self.more;
+        let [for_agent, for_exec, for_server] = &self.extra_args;
         let own = owned(&["--node-name", name, "--bind", addr, "--profile", "local"]);
-        let flags = [own, words(agent).split_off(1), for_agent.clone()].concat();
-        let exec = words(exec).split_off(2);
-        Host {
-            agent: Agent::launch(dir, &flags.iter().map(String::as_str).collect::<Vec<_>>()),
+        let flags = [own, split_command(agent).split_off(1), for_agent.clone()].concat();
+        let exec = split_command(exec).split_off(2);
+        DocumentedHost {
+            agent: AgentProcess::launch(dir, &flags.iter().map(String::as_str).collect::<Vec<_>>()),
             addr: addr.to_owned(),
             server: None,
             exec: [for_exec.clone(), exec, for_server.clone()].concat(),
-            beside: beside.to_vec(),
+            companions: beside.to_vec(),
             groups: vec![],
         }
     }
@@ -179,14 +180,14 @@ fn owned(words: &[&str]) -> Vec<String> {
 }
 
 /// Splits a command into arguments, honouring double quotes.
-fn words(command: &str) -> Vec<String> {
+fn split_command(command: &str) -> Vec<String> {
     let parts = command.split('"').enumerate();
     let words =
         parts.flat_map(|(at, part)| if at % 2 == 1 { vec![part] } else { part.split_whitespace().collect() });
     words.map(str::to_owned).collect()
 }
 
-impl Host {
+impl DocumentedHost {
     /// Starts the server and its companion processes as documented. The server waits for its agent's decision.
     pub(super) fn exec(&mut self) {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.agent.dir.0.join("server.log"));
@@ -195,20 +196,20 @@ impl Host {
             let (out, errors) = (log.try_clone().unwrap(), log.try_clone().unwrap());
             command.stdin(Stdio::null()).stdout(out).stderr(errors);
         };
-        let mut command = program();
+        let mut command = agent_command();
         logged(
             command
-                .args(["exec", &self.agent.at(), "--set", &format!("bind={}", self.addr)])
+                .args(["exec", &self.agent.http_flag(), "--set", &format!("bind={}", self.addr)])
                 .args(&self.exec),
         );
-        self.server = Some(Service::start(command));
+        self.server = Some(SupervisedService::start(command));
         if self.groups.is_empty() {
             let beside = |line: &String| {
                 let mut command = Command::new("sh");
                 logged(command.args(["-c", line]).process_group(0));
                 command.spawn().unwrap()
             };
-            self.groups = self.beside.iter().map(beside).collect();
+            self.groups = self.companions.iter().map(beside).collect();
         }
     }
 
@@ -222,13 +223,13 @@ impl Host {
     }
 
     /// Sets an environment variable for the server.
-    pub(super) fn set(&mut self, name: &str, value: &str) {
+    pub(super) fn set_env(&mut self, name: &str, value: &str) {
         self.exec.splice(0..0, owned(&["--env", &format!("{name}={value}")]));
     }
 
     /// Adds a shell command to run alongside the server from its next start.
-    pub(super) fn run_beside(&mut self, command: &str) {
-        self.beside.push(command.to_owned());
+    pub(super) fn add_companion(&mut self, command: &str) {
+        self.companions.push(command.to_owned());
     }
 
     /// Returns the server's whole log.
@@ -258,14 +259,14 @@ impl Host {
 
     pub(super) fn kill_server(&mut self) {
         if let Some(server) = self.server.take() {
-            server.end(Signal::KILL);
+            server.stop(Signal::KILL);
         }
     }
 
     /// Stops the server gracefully.
     pub(super) fn stop_server(&mut self) {
         if let Some(server) = self.server.take() {
-            server.end(Signal::TERM);
+            server.stop(Signal::TERM);
         }
     }
 
@@ -273,15 +274,15 @@ impl Host {
     #[track_caller]
     pub(super) fn lose_disk(&mut self) {
         self.kill_server();
-        self.empty();
+        self.delete_data();
         self.exec();
         self.wait_for_reason("server_state_lost");
     }
 
     /// Deletes the server's data, retrying because companion processes may still write there.
     #[track_caller]
-    pub(super) fn empty(&self) {
-        within(PATIENCE, || {
+    pub(super) fn delete_data(&self) {
+        poll_until(TIMEOUT, || {
             let removed = fs::remove_dir_all(self.data());
             if self.data().exists() { Err(format!("{removed:?}")) } else { Ok(()) }
         });
@@ -290,8 +291,8 @@ impl Host {
     /// Retries a command on this agent until it succeeds, since the leader's agent may not have learned of a loss yet.
     #[track_caller]
     pub(super) fn command(&self, words: &[&str]) {
-        let at = self.agent.at();
-        within(PATIENCE, || {
+        let at = self.agent.http_flag();
+        poll_until(TIMEOUT, || {
             let ended = run(words.iter().copied().chain([at.as_str()]));
             if ended.code == 0 { Ok(()) } else { Err(format!("{ended:?}")) }
         });
@@ -300,7 +301,7 @@ impl Host {
     /// Waits until the local server reports exactly these members, all running as voters.
     #[track_caller]
     pub(super) fn wait_for_voters(&self, wanted: &[&str]) {
-        within(PATIENCE, || {
+        poll_until(TIMEOUT, || {
             let answer = self.agent.get("/v1/voters").json();
             let members = answer["members"].as_array().cloned().unwrap_or_default();
             let votes = |member: &&Value| member["votes"] == true && member["up"] == true;
@@ -315,8 +316,8 @@ impl Host {
     /// Waits until the local server is held back for this reason; returns its message.
     #[track_caller]
     pub(super) fn wait_for_reason(&self, code: &str) -> String {
-        let (said, _) = within(PATIENCE, || {
-            let answer = self.agent.get(LOOK).json();
+        let (said, _) = poll_until(TIMEOUT, || {
+            let answer = self.agent.get(PEEK_DECISION_PATH).json();
             let reason = &answer["reasons"][0];
             if reason["code"] == code { Ok(reason["message"].clone()) } else { Err(answer.to_string()) }
         });
@@ -324,26 +325,26 @@ impl Host {
     }
 }
 
-impl Drop for Host {
+impl Drop for DocumentedHost {
     fn drop(&mut self) {
         self.kill_groups();
         self.kill_server();
         if std::thread::panicking() {
             let log = self.server_log();
-            let told =
-                ["bootstrap", "voters"].map(|what| run([what, "--format", "json", &self.agent.at()]).out);
+            let told = ["bootstrap", "voters"]
+                .map(|what| run([what, "--format", "json", &self.agent.http_flag()]).stdout);
             eprintln!("--- at {}:\n{}\n--- log of the server there\n{log}", self.addr, told.concat());
         }
     }
 }
 
 /// A client that continuously writes consecutive numbers, and records the acknowledged ones.
-pub(super) struct Writer<T> {
+pub(super) struct BackgroundWriter<T> {
     stop: Arc<AtomicBool>,
     acknowledged: JoinHandle<Vec<T>>,
 }
 
-impl<T: Send + 'static> Writer<T> {
+impl<T: Send + 'static> BackgroundWriter<T> {
     /// Starts writing with `write`, which returns what the server has acknowledged.
     pub(super) fn start(mut write: impl FnMut(u32) -> Option<T> + Send + 'static) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
@@ -356,10 +357,9 @@ impl<T: Send + 'static> Writer<T> {
                 }
                 let began = now();
                 acknowledged.extend(write(number));
-                within(
-                    PATIENCE,
-                    || if began.elapsed() < PACE { Err("too early".to_owned()) } else { Ok(()) },
-                );
+                poll_until(TIMEOUT, || {
+                    if began.elapsed() < WRITE_INTERVAL { Err("too early".to_owned()) } else { Ok(()) }
+                });
             }
             acknowledged
         });
@@ -368,7 +368,7 @@ impl<T: Send + 'static> Writer<T> {
 
     /// Stops the client and returns the acknowledged writes, asserting that there are more than ten.
     #[track_caller]
-    pub(super) fn end(self) -> Vec<T> {
+    pub(super) fn finish(self) -> Vec<T> {
         self.stop.store(true, Ordering::Relaxed);
         let acknowledged = self.acknowledged.join().unwrap();
         assert!(acknowledged.len() > 10, "{} writes were acknowledged", acknowledged.len());

@@ -6,23 +6,23 @@ use std::{
     process::{Command, Stdio},
 };
 
-use super::{need, need_root};
-use crate::running::Dir;
+use super::{require_commands, require_root};
+use crate::running::TestDir;
 
 /// Timeout in seconds for the whole tutorial.
-const LIMIT: &str = "120";
+const TIMEOUT_SECONDS: &str = "120";
 
 /// A block of commands and their expected output lines, in which `…` matches anything.
 #[derive(Debug, Default)]
-struct Step {
+struct TutorialStep {
     commands: String,
-    shown: Vec<String>,
+    expected: Vec<String>,
 }
 
-impl Step {
+impl TutorialStep {
     /// Returns the step's shell code. A reader repeats `status` until it has caught up, so the script does too.
     fn script(&self) -> String {
-        match self.shown.last().filter(|_| self.commands == "chronik-agent status\n") {
+        match self.expected.last().filter(|_| self.commands == "chronik-agent status\n") {
             Some(last) => format!(
                 "until chronik-agent status >screen || true; grep -qF '{last}' screen; do sleep 1; done; cat screen\n"
             ),
@@ -32,20 +32,20 @@ impl Step {
 }
 
 /// The steps of a page: its blocks marked `sh`, each with the block marked `text` that follows it.
-fn steps(page: &str) -> Vec<Step> {
-    let mut steps: Vec<Step> = vec![];
+fn steps(page: &str) -> Vec<TutorialStep> {
+    let mut steps: Vec<TutorialStep> = vec![];
     let mut inside = None;
     for line in page.lines() {
         match (inside, line.strip_prefix("```")) {
             (None, Some(language)) => {
                 inside = Some(language);
                 if language == "sh" {
-                    steps.push(Step::default());
+                    steps.push(TutorialStep::default());
                 }
             }
             (Some(_), Some(_)) => inside = None,
             (Some("sh"), None) => steps.last_mut().unwrap().commands.extend([line, "\n"]),
-            (Some("text"), None) => steps.last_mut().unwrap().shown.push(line.to_owned()),
+            (Some("text"), None) => steps.last_mut().unwrap().expected.push(line.to_owned()),
             (_, None) => {}
         }
     }
@@ -53,7 +53,7 @@ fn steps(page: &str) -> Vec<Step> {
 }
 
 /// Returns true if an output line matches an expected line, ignoring column widths.
-fn is_shown(shown: &str, line: &str) -> bool {
+fn matches_expected(shown: &str, line: &str) -> bool {
     let shown = shown.split_whitespace().collect::<Vec<_>>().join(" ");
     let line = line.split_whitespace().collect::<Vec<_>>().join(" ");
     let mut rest = line.as_str();
@@ -64,9 +64,9 @@ fn is_shown(shown: &str, line: &str) -> bool {
 }
 
 #[test]
-fn the_tutorial_goes_as_it_says() {
-    need_root();
-    need(&[
+fn tutorial_output_matches_page() {
+    require_root();
+    require_commands(&[
         ("etcd", "etcd-server"),
         ("etcdctl", "etcd-client"),
         ("unshare", "util-linux"),
@@ -74,7 +74,7 @@ fn the_tutorial_goes_as_it_says() {
     ]);
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/tutorial.md")).unwrap();
     let steps = steps(&page);
-    let dir = Dir::new();
+    let dir = TestDir::new();
     let commands: String =
         steps.iter().enumerate().map(|(at, step)| format!("{}echo @{at}@\n", step.script())).collect();
     let script = dir.file("script", &format!("set -e\nip link set lo up\n{commands}"));
@@ -92,7 +92,7 @@ fn the_tutorial_goes_as_it_says() {
         "--kill-child",
         "--mount-proc",
         "timeout",
-        LIMIT,
+        TIMEOUT_SECONDS,
         "bash",
         &script,
     ]);
@@ -100,11 +100,14 @@ fn the_tutorial_goes_as_it_says() {
     let (mut out, error) =
         (String::from_utf8_lossy(&ended.stdout).into_owned(), String::from_utf8_lossy(&ended.stderr));
     for (at, step) in steps.iter().enumerate() {
-        let Some((said, rest)) = out.split_once(&format!("@{at}@\n")) else {
+        let Some((message, rest)) = out.split_once(&format!("@{at}@\n")) else {
             panic!("these commands failed:\n{}{out}{error}", step.commands)
         };
-        for shown in &step.shown {
-            assert!(said.lines().any(|line| is_shown(shown, line)), "{shown} is not in\n{said}{error}");
+        for shown in &step.expected {
+            assert!(
+                message.lines().any(|line| matches_expected(shown, line)),
+                "{shown} is not in\n{message}{error}"
+            );
         }
         out = rest.to_owned();
     }

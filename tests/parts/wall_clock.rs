@@ -6,13 +6,13 @@ use std::{fs, process::Command, time::Duration};
 use jiff::Timestamp;
 
 use crate::{
-    awaiting::{now, within},
-    cluster::{addrs, all_say, ever_said, start},
-    running::{Agent, Dir},
+    awaiting::{now, poll_until},
+    cluster::{addrs, all_list_members, ever_logged_status, start},
+    running::{AgentProcess, TestDir},
 };
 
-const ALL: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
-const WATCHED: Duration = Duration::from_secs(3);
+const ALL_ALIVE: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
+const OBSERVATION_TIME: Duration = Duration::from_secs(3);
 
 /// Returns the path of libfaketime, which shifts one process's wall clock by an offset read from a file and leaves the
 /// monotonic clock alone.
@@ -27,14 +27,14 @@ fn libfaketime() -> String {
         .to_string()
 }
 
-fn set_clock(agent: &Agent, shift: &str) {
+fn set_clock(agent: &AgentProcess, shift: &str) {
     // Renamed into place, because the library may read it at any moment.
     agent.dir.file("clock.new", shift);
     fs::rename(agent.dir.0.join("clock.new"), agent.dir.0.join("clock")).unwrap();
 }
 
 /// Hours by which the agent's wall clock is ahead, by the last line of its log.
-fn hours_in_log(agent: &Agent) -> i64 {
+fn hours_in_log(agent: &AgentProcess) -> i64 {
     let log = agent.log();
     let last = log.lines().rev().find_map(|line| line.split(' ').next()?.parse::<Timestamp>().ok()).unwrap();
     hours_off(last)
@@ -52,7 +52,7 @@ fn real_now() -> Timestamp {
 }
 
 /// Asserts that every time in the answers is less than an hour off, and that no age is absurd.
-fn assert_sane_times(agent: &Agent) {
+fn assert_sane_times(agent: &AgentProcess) {
     for path in ["/v1/self", "/v1/members", "/v1/discovery", "/v1/info", "/v1/quorum"] {
         let body = agent.get(path).body;
         for word in body.split('"') {
@@ -68,16 +68,16 @@ fn assert_sane_times(agent: &Agent) {
     }
 }
 
-fn started(agent: &Agent) -> i64 {
+fn started(agent: &AgentProcess) -> i64 {
     hours_off(agent.get("/v1/self").json()["started"].as_str().unwrap().parse().unwrap())
 }
 
-fn epoch(agent: &Agent) -> u64 {
+fn epoch(agent: &AgentProcess) -> u64 {
     agent.get("/v1/self").json()["epoch"].as_u64().unwrap()
 }
 
 #[test]
-fn a_clock_that_jumps_by_a_day_or_a_year_changes_nothing() {
+fn wall_clock_jumps_have_no_effect() {
     let (addrs, seeds) = addrs(3);
     let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
     let (a, mut b) = (start("a", &addrs[0], &flags), start("b", &addrs[1], &flags));
@@ -90,27 +90,29 @@ fn a_clock_that_jumps_by_a_day_or_a_year_changes_nothing() {
         "FAKETIME_DONT_FAKE_MONOTONIC=1",
         "DONT_FAKE_MONOTONIC=1",
     ];
-    let dir = Dir::new();
+    let dir = TestDir::new();
     dir.file("clock", "+0");
     let own = ["--node-name", "c", "--bind", &addrs[2]];
-    let mut c = Agent::launch_by(&wrapper, dir, &[&own, &flags[..]].concat());
-    let (cluster, _) = within(Duration::from_secs(20), || founded(&c));
+    let mut c = AgentProcess::launch_wrapped(&wrapper, dir, &[&own, &flags[..]].concat());
+    let (cluster, _) = poll_until(Duration::from_secs(20), || decided_cluster_id(&c));
     let id = c.get("/v1/self").json()["id"].clone();
     let year = 24 * 365;
     for (shift, hours) in [("-1d", -24), ("+1y", year)] {
         set_clock(&c, shift);
         let begin = now();
-        while begin.elapsed() < WATCHED {
-            all_say([&a, &b, &c], &ALL).unwrap();
+        while begin.elapsed() < OBSERVATION_TIME {
+            all_list_members([&a, &b, &c], &ALL_ALIVE).unwrap();
             assert_sane_times(&c);
         }
         // A new line in the log shows that the agent has seen the jump.
         b.signal("TERM");
-        assert_eq!(b.wait_for_end(), 0);
-        within(Duration::from_secs(5), || all_say([&c], &[("a", "alive"), ("b", "left"), ("c", "alive")]));
+        assert_eq!(b.wait_for_exit(), 0);
+        poll_until(Duration::from_secs(5), || {
+            all_list_members([&c], &[("a", "alive"), ("b", "left"), ("c", "alive")])
+        });
         assert!((hours_in_log(&c) - hours).abs() <= 1, "it saw no jump: {} h", hours_in_log(&c));
         b.restart();
-        within(Duration::from_secs(10), || all_say([&a, &b, &c], &ALL));
+        poll_until(Duration::from_secs(10), || all_list_members([&a, &b, &c], &ALL_ALIVE));
         assert_eq!(started(&c), 0, "the start does not move");
         // A restarted agent trusts the wall clock, but its epoch still increases.
         let earlier = epoch(&c);
@@ -120,38 +122,45 @@ fn a_clock_that_jumps_by_a_day_or_a_year_changes_nothing() {
         assert!((started(&c) - hours).abs() <= 1);
         assert!(epoch(&c) > earlier, "the epoch went back");
         assert_eq!(c.get("/v1/self").json()["id"], id);
-        assert_eq!(founded(&c), Ok(cluster.clone()), "the decision is lost");
-        within(Duration::from_secs(10), || all_say([&a, &b, &c], &ALL));
+        assert_eq!(decided_cluster_id(&c), Ok(cluster.clone()), "the decision is lost");
+        poll_until(Duration::from_secs(10), || all_list_members([&a, &b, &c], &ALL_ALIVE));
         set_clock(&c, "+0");
         c.kill();
         c.restart();
-        within(Duration::from_secs(10), || all_say([&a, &b, &c], &ALL));
+        poll_until(Duration::from_secs(10), || all_list_members([&a, &b, &c], &ALL_ALIVE));
         assert_sane_times(&c);
     }
     for agent in [&a, &b] {
-        assert_eq!(founded(agent), Ok(cluster.clone()));
+        assert_eq!(decided_cluster_id(agent), Ok(cluster.clone()));
         let failed_c = agent.log().matches("name=c ").count();
-        assert!(failed_c > 0 && !ever_said(agent, "a", "failed") && !ever_said(agent, "b", "failed"));
+        assert!(
+            failed_c > 0
+                && !ever_logged_status(agent, "a", "failed")
+                && !ever_logged_status(agent, "b", "failed")
+        );
     }
-    assert!(!ever_said(&c, "a", "failed") && !ever_said(&c, "b", "failed"), "{}", c.log());
+    assert!(!ever_logged_status(&c, "a", "failed") && !ever_logged_status(&c, "b", "failed"), "{}", c.log());
 }
 
 #[test]
-fn the_api_and_the_cli_work_before_1970_and_after_9999() {
+fn api_and_cli_work_before_1970_and_after_9999() {
     let preload = format!("LD_PRELOAD={}", libfaketime());
     for (clock, shown) in
         [("FAKETIME=@1969-12-01 00:00:00", "1970-01-01T"), ("FAKETIME=+8100y", "9999-12-30T")]
     {
         let wrapper = ["env", &preload, clock, "FAKETIME_DONT_FAKE_MONOTONIC=1"];
-        let mut agent =
-            Agent::launch_by(&wrapper, Dir::new(), &["--bind", "127.0.0.1:0", "--bootstrap-expect", "3"]);
+        let mut agent = AgentProcess::launch_wrapped(
+            &wrapper,
+            TestDir::new(),
+            &["--bind", "127.0.0.1:0", "--bootstrap-expect", "3"],
+        );
         for path in ["/livez", "/metrics", "/v1/members", "/v1/bootstrap", "/v1/discovery"] {
             assert_eq!(agent.get(path).status(), 200, "{clock}: {path}");
         }
         assert!(agent.get("/v1/self").json()["started"].as_str().unwrap().starts_with(shown));
         let cli = |args: &[&str]| {
             let mut command = Command::new("env");
-            command.args(wrapper).arg(env!("CARGO_BIN_EXE_chronik-agent")).args(args).arg(agent.at());
+            command.args(wrapper).arg(env!("CARGO_BIN_EXE_chronik-agent")).args(args).arg(agent.http_flag());
             command.output().unwrap()
         };
         let waited =
@@ -161,12 +170,12 @@ fn the_api_and_the_cli_work_before_1970_and_after_9999() {
             let output = cli(&[command]);
             assert!(output.status.success(), "{output:?}");
         }
-        assert_eq!(agent.wait_for_end(), 0);
+        assert_eq!(agent.wait_for_exit(), 0);
         assert!(!agent.log().contains("panicked"), "{}", agent.log());
     }
 }
 
-fn founded(agent: &Agent) -> Result<String, String> {
+fn decided_cluster_id(agent: &AgentProcess) -> Result<String, String> {
     let said = agent.get("/v1/bootstrap").json();
     match (said["decision"].as_str(), said["cluster_id"].as_str()) {
         (Some("bootstrap"), Some(id)) => Ok(id.to_owned()),

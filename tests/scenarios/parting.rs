@@ -3,38 +3,39 @@
 
 use chronik_agent::{bootstrap::Decision, quorum::QuorumStatus};
 
-use super::{SECOND, Servers, all_told, assert_sound, founded};
-use crate::sim::World;
+use super::{SECOND, ServerBehaviour, all_decided, assert_invariants, bootstrapped_cluster};
+use crate::sim::Simulation;
 
 const SPLITS: [(usize, usize); 3] = [(2, 1), (3, 2), (5, 5)];
 
 #[test]
-fn a_partition_before_the_founding_founds_nothing_until_it_heals() {
+fn partition_before_bootstrap_delays_it_until_healed() {
     for (one, other) in SPLITS {
         for seed in 0..3 {
-            let mut world = World::new(seed);
+            let mut world = Simulation::new(seed);
             let count = one + other;
             let nodes = world.add_servers(count, u16::try_from(count).unwrap());
             let (left, right) = nodes.split_at(one);
             world.cut(left, right);
             world.start_all(&nodes);
             world.run_for(60 * SECOND);
-            assert!(all_told(&world, &nodes, "wait"), "{one}|{other}\n{}", world.describe());
+            assert!(all_decided(&world, &nodes, "wait"), "{one}|{other}\n{}", world.describe());
             assert!(nodes.iter().all(|node| world.quorum(*node).status == QuorumStatus::Forming));
-            world.mend();
-            let decided = world.run_until(15 * SECOND, |world| all_told(world, &nodes, "bootstrap"));
+            world.heal();
+            let decided = world.run_until(15 * SECOND, |world| all_decided(world, &nodes, "bootstrap"));
             assert!(decided.is_some(), "{one}|{other}, seed {seed}\n{}", world.describe());
-            assert_sound(&world);
+            assert_invariants(&world);
         }
     }
 }
 
 #[test]
-fn a_partition_after_the_founding_leaves_quorum_to_the_majority_alone() {
+fn partition_after_bootstrap_leaves_quorum_to_majority_only() {
     for (one, other) in SPLITS {
-        for (seed, servers) in [(1, Servers::Silent), (2, Servers::Attached)] {
+        for (seed, servers) in [(1, ServerBehaviour::Silent), (2, ServerBehaviour::Attached)] {
             let count = one + other;
-            let (mut world, nodes) = founded(seed, count, u16::try_from(count).unwrap(), servers);
+            let (mut world, nodes) =
+                bootstrapped_cluster(seed, count, u16::try_from(count).unwrap(), servers);
             world.run_for(5 * SECOND);
             let told: Vec<Decision> = nodes.iter().map(|node| world.decision(*node).clone()).collect();
             let (left, right) = nodes.split_at(one);
@@ -51,7 +52,7 @@ fn a_partition_after_the_founding_leaves_quorum_to_the_majority_alone() {
                     assert!(!quorum.expect_met);
                 }
             }
-            world.mend();
+            world.heal();
             let healed = world.run_until(15 * SECOND, |world| {
                 nodes.iter().all(|node| world.quorum(*node).status == QuorumStatus::Quorate)
                     && world.all_agree(&nodes)
@@ -59,35 +60,35 @@ fn a_partition_after_the_founding_leaves_quorum_to_the_majority_alone() {
             assert!(healed.is_some(), "{one}|{other}, seed {seed}");
             let after: Vec<Decision> = nodes.iter().map(|node| world.decision(*node).clone()).collect();
             assert_eq!(told, after, "nobody is told anything else");
-            assert_sound(&world);
+            assert_invariants(&world);
         }
     }
 }
 
 fn minority_with_new_servers(seed: u64) {
-    let (mut world, nodes) = founded(seed, 3, 3, Servers::Silent);
+    let (mut world, nodes) = bootstrapped_cluster(seed, 3, 3, ServerBehaviour::Silent);
     world.run_for(5 * SECOND);
     let fresh = world.add_servers(2, 3);
     // The new servers reach only the one that is cut off.
     world.cut(&nodes[..2], &[nodes[2], fresh[0], fresh[1]]);
-    fresh.iter().for_each(|node| world.set_seeds(*node, vec![World::addr_of(nodes[2])]));
+    fresh.iter().for_each(|node| world.set_seeds(*node, vec![Simulation::addr_of(nodes[2])]));
     world.start_all(&fresh);
     world.run_for(60 * SECOND);
-    assert!(all_told(&world, &fresh, "join"), "seed {seed}\n{}", world.describe());
-    assert_sound(&world);
+    assert!(all_decided(&world, &fresh, "join"), "seed {seed}\n{}", world.describe());
+    assert_invariants(&world);
 }
 
 #[test]
-fn a_minority_with_new_servers_on_its_side_founds_no_second_cluster() {
+fn minority_with_new_servers_does_not_bootstrap_second_cluster() {
     for seed in 0..5 {
         minority_with_new_servers(seed);
     }
 }
 
 #[test]
-fn a_node_that_hears_nobody_claims_no_quorum_after_three_seconds() {
+fn isolated_node_reports_no_quorum_after_three_seconds() {
     for seed in 0..10 {
-        let (mut world, nodes) = founded(seed, 3, 3, Servers::Silent);
+        let (mut world, nodes) = bootstrapped_cluster(seed, 3, 3, ServerBehaviour::Silent);
         world.run_for(5 * SECOND);
         world.cut(&nodes[..2], &nodes[2..]);
         world.run_for(3 * SECOND);
@@ -106,18 +107,18 @@ fn a_node_that_hears_nobody_claims_no_quorum_after_three_seconds() {
         let later = world.quorum(2);
         assert!(!later.stale, "seed {seed}: after half a minute it judges: {later:?}");
         assert_eq!((later.voters_alive, later.missing.len()), (1, 2), "seed {seed}: {later:?}");
-        world.mend();
+        world.heal();
         let back = world.run_until(15 * SECOND, |world| {
             (0..3).all(|node| world.quorum(node).has_quorum() && world.quorum(node).voters_alive == 3)
         });
         assert!(back.is_some(), "seed {seed}: {:?}", world.quorum(2));
-        assert_sound(&world);
+        assert_invariants(&world);
     }
 }
 
 #[test]
-fn a_node_that_is_cut_off_before_the_founding_counts_itself_alone() {
-    let mut world = World::new(1);
+fn node_isolated_before_bootstrap_counts_only_itself() {
+    let mut world = Simulation::new(1);
     let nodes = world.add_servers(3, 4);
     world.start_all(&nodes);
     assert!(world.run_until(5 * SECOND, |world| world.quorum(2).voters_alive == 3).is_some());
@@ -126,20 +127,20 @@ fn a_node_that_is_cut_off_before_the_founding_counts_itself_alone() {
     let (cut_off, other) = (world.quorum(2), world.quorum(0));
     assert!(cut_off.stale && cut_off.voters_alive == 1, "{cut_off:?}");
     assert!(!other.stale && other.voters_alive == 2, "{other:?}");
-    world.mend();
+    world.heal();
     let more = world.add_servers(1, 4);
-    world.set_seeds(more[0], vec![World::addr_of(0)]);
+    world.set_seeds(more[0], vec![Simulation::addr_of(0)]);
     world.start_all(&more);
     let all = [&nodes[..], &more].concat();
-    let told = world.run_until(30 * SECOND, |world| all_told(world, &all, "bootstrap"));
+    let told = world.run_until(30 * SECOND, |world| all_decided(world, &all, "bootstrap"));
     assert!(told.is_some(), "{}", world.describe());
-    assert_sound(&world);
+    assert_invariants(&world);
 }
 
 /// No other node could have made a decision in the meantime.
 #[test]
-fn the_only_voter_has_a_quorum_after_a_pause_too() {
-    let (mut world, _) = founded(1, 1, 1, Servers::Silent);
+fn sole_voter_keeps_quorum_after_pause() {
+    let (mut world, _) = bootstrapped_cluster(1, 1, 1, ServerBehaviour::Silent);
     world.pause(0);
     world.run_for(30 * SECOND);
     world.resume(0);
@@ -147,7 +148,7 @@ fn the_only_voter_has_a_quorum_after_a_pause_too() {
 }
 
 fn paused_agent(seed: u64) {
-    let (mut world, nodes) = founded(seed, 3, 3, Servers::Silent);
+    let (mut world, nodes) = bootstrapped_cluster(seed, 3, 3, ServerBehaviour::Silent);
     world.run_for(5 * SECOND);
     assert!(!world.quorum(2).stale);
     world.pause(2);
@@ -164,10 +165,10 @@ fn paused_agent(seed: u64) {
         !world.quorum(2).stale && nodes.iter().all(|node| world.quorum(*node).voters_alive == 3)
     });
     assert!(fresh.is_some(), "{:?}", world.quorum(2));
-    assert_sound(&world);
+    assert_invariants(&world);
 }
 
 #[test]
-fn a_paused_agent_marks_its_quorum_stale_and_recovers() {
+fn paused_agent_marks_quorum_stale_and_recovers() {
     paused_agent(1);
 }

@@ -14,23 +14,23 @@ use std::{
 use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::{
-    envelope::Envelopes,
-    frames::{self, Stranger},
+    envelope::EnvelopeBuilder,
+    frames::{self, FakeNode},
 };
 use crate::{
-    awaiting::{now, within},
+    awaiting::{now, poll_until},
     cluster::loopback,
-    running::Agent,
+    running::AgentProcess,
 };
 
 /// Datagrams sent per second.
-const A_SECOND: u64 = 20_000;
+const DATAGRAMS_PER_SECOND: u64 = 20_000;
 /// Number of fake nodes. Each signature costs the attacker as much as the victim.
-const STRANGERS: usize = 400;
+const FAKE_NODES: usize = 400;
 
 /// The agent under attack, and when the attack ends.
 #[derive(Clone, Copy)]
-pub(crate) struct Target {
+pub(crate) struct AttackTarget {
     pub(crate) gossip: SocketAddr,
     pub(crate) http: SocketAddr,
     pub(crate) id: [u8; 16],
@@ -40,8 +40,8 @@ pub(crate) struct Target {
     pub(crate) until: Instant,
 }
 
-impl Target {
-    pub(crate) fn of(agent: &Agent, stolen: Option<[u8; 32]>, until: Instant) -> Self {
+impl AttackTarget {
+    pub(crate) fn of(agent: &AgentProcess, stolen: Option<[u8; 32]>, until: Instant) -> Self {
         let myself = agent.get("/v1/self").json();
         let id: uuid::Uuid = myself["id"].as_str().unwrap().parse().unwrap();
         let gossip = myself["bound"].as_str().unwrap().parse().unwrap();
@@ -49,16 +49,16 @@ impl Target {
         Self { gossip, http: agent.http, id: *id.as_bytes(), epoch, stolen, until }
     }
 
-    fn is_over(&self) -> bool {
+    fn is_past_deadline(&self) -> bool {
         now() >= self.until
     }
 
-    fn life(&self) -> Vec<u8> {
+    fn generation(&self) -> Vec<u8> {
         [&self.id[..], &(self.epoch << 16).to_be_bytes()].concat()
     }
 
     /// Sends a request from an address, and waits a second for its answer.
-    fn ask(&self, from: Ipv4Addr, envelopes: &mut Envelopes, payload: &[u8]) {
+    fn request(&self, from: Ipv4Addr, envelopes: &mut EnvelopeBuilder, payload: &[u8]) {
         let Some(mut stream) = connect_from(from, self.gossip) else { return };
         stream.set_write_timeout(Some(Duration::from_secs(1))).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
@@ -66,7 +66,7 @@ impl Target {
         stream.write_all(&envelopes.request(payload)).ok();
         let mut answer = vec![0; 1 << 20];
         let length = stream.read(&mut answer).unwrap_or(0);
-        envelopes.note(&answer[..length]);
+        envelopes.record_packet_id(&answer[..length]);
     }
 }
 
@@ -83,8 +83,8 @@ fn connect_from(host: Ipv4Addr, to: SocketAddr) -> Option<TcpStream> {
     })
 }
 
-fn made_up(rng: &mut StdRng, count: usize, mut addr: impl FnMut(usize) -> SocketAddr) -> Vec<Stranger> {
-    (0..count).map(|number| Stranger::new(rng, addr(number))).collect()
+fn fake_nodes(rng: &mut StdRng, count: usize, mut addr: impl FnMut(usize) -> SocketAddr) -> Vec<FakeNode> {
+    (0..count).map(|number| FakeNode::new(rng, addr(number))).collect()
 }
 
 fn metadata(number: usize) -> Vec<u8> {
@@ -93,20 +93,20 @@ fn metadata(number: usize) -> Vec<u8> {
 
 /// Floods the target with datagrams: garbage, truncated ones, and every SWIM message from fake nodes that claim a third
 /// party's address.
-pub(crate) fn datagrams(target: Target, third: SocketAddr, sent: &AtomicU64) {
+pub(crate) fn datagrams(target: AttackTarget, third: SocketAddr, sent: &AtomicU64) {
     let mut rng = StdRng::seed_from_u64(1);
-    let mut envelopes = Envelopes::new(&mut rng, target.stolen);
+    let mut envelopes = EnvelopeBuilder::new(&mut rng, target.stolen);
     let host = loopback();
     let socket = UdpSocket::bind((host, 0)).unwrap();
-    let strangers = made_up(&mut rng, STRANGERS, |_| third);
+    let strangers = fake_nodes(&mut rng, FAKE_NODES, |_| third);
     if target.stolen.is_some() {
         introduce(target, host, &mut envelopes, &strangers);
     }
-    let dst = target.life();
+    let dst = target.generation();
     let mut kinds: Vec<Vec<u8>> = Vec::new();
     for (number, stranger) in strangers.iter().enumerate() {
         let (src, rumour) = (stranger.peer(), stranger.rumour(1, &metadata(number)));
-        let other = strangers[(number + 1) % STRANGERS].peer();
+        let other = strangers[(number + 1) % FAKE_NODES].peer();
         kinds.push(frames::swim(&src, &dst, 1, &[7], &[], &[rumour]));
         for (tag, rest) in [(1, vec![8]), (7, vec![]), (9, vec![]), (11, vec![])] {
             kinds.push(frames::swim(&src, &dst, tag, &rest, &[], &[]));
@@ -131,11 +131,11 @@ pub(crate) fn datagrams(target: Target, third: SocketAddr, sent: &AtomicU64) {
     let begin = now();
     for (number, payload) in (0_u64..).zip(kinds.iter().cycle()) {
         if number.is_multiple_of(64) {
-            while begin.elapsed().as_secs_f64() * (A_SECOND as f64) < number as f64 {
+            while begin.elapsed().as_secs_f64() * (DATAGRAMS_PER_SECOND as f64) < number as f64 {
                 // Nothing unparks this thread; the pause gives the agents CPU time.
                 thread::park_timeout(Duration::from_millis(1));
             }
-            if target.is_over() {
+            if target.is_past_deadline() {
                 return;
             }
         }
@@ -147,27 +147,27 @@ pub(crate) fn datagrams(target: Target, third: SocketAddr, sent: &AtomicU64) {
 }
 
 /// Joins the fake nodes to the cluster, because with a gossip key only members' messages are accepted.
-fn introduce(target: Target, host: Ipv4Addr, envelopes: &mut Envelopes, strangers: &[Stranger]) {
+fn introduce(target: AttackTarget, host: Ipv4Addr, envelopes: &mut EnvelopeBuilder, strangers: &[FakeNode]) {
     let members: Vec<u8> =
         strangers.iter().flat_map(|stranger| frames::member(&stranger.peer(), 0, 0)).collect();
     let records: Vec<_> =
         strangers.iter().enumerate().map(|(number, one)| one.record(1, &metadata(number))).collect();
     let state = frames::variant(0, &[frames::state(&strangers[0].peer(), &members, &[], &records)]);
     // The first request is answered with a challenge.
-    (0..2).for_each(|_| target.ask(host, envelopes, &state));
+    (0..2).for_each(|_| target.request(host, envelopes, &state));
 }
 
 /// Sends well-formed, maximum-size frames: unproven generations, forged and valid leave messages, member records,
 /// endless requests, and many empty lists.
-pub(crate) fn frames(target: Target) {
+pub(crate) fn frames(target: AttackTarget) {
     let mut rng = StdRng::seed_from_u64(2);
-    let mut envelopes = Envelopes::new(&mut rng, target.stolen);
+    let mut envelopes = EnvelopeBuilder::new(&mut rng, target.stolen);
     let hosts = [loopback(), loopback(), loopback()];
     let nowhere: SocketAddr = ([127, 0, 0, 1], 9).into();
-    let strangers = made_up(&mut rng, STRANGERS, |number| {
+    let strangers = fake_nodes(&mut rng, FAKE_NODES, |number| {
         ([127, 200, u8::try_from(number / 250).unwrap(), u8::try_from(1 + number % 250).unwrap()], 7).into()
     });
-    let sender = Stranger::new(&mut rng, nowhere);
+    let sender = FakeNode::new(&mut rng, nowhere);
     let me = sender.peer();
     let own = sender.record(1, &metadata(0));
     let ids = |rng: &mut StdRng, count: usize| -> Vec<u8> {
@@ -181,22 +181,23 @@ pub(crate) fn frames(target: Target) {
         .collect();
     let members: Vec<u8> =
         strangers.iter().flat_map(|stranger| frames::member(&stranger.peer(), 0, 0)).collect();
-    let goodbyes =
-        |is_right: bool| -> Vec<u8> { strangers.iter().flat_map(|one| one.goodbye(is_right)).collect() };
+    let goodbyes = |is_right: bool| -> Vec<u8> {
+        strangers.iter().flat_map(|one| one.leave_message(is_right)).collect()
+    };
     let (right, forged) = (goodbyes(true), goodbyes(false).repeat(100));
     let state = |members: &[u8], left: &[u8], records: &[Vec<u8>]| {
         frames::state(&me, members, left, &[std::slice::from_ref(&own), records].concat())
     };
     let later: Vec<_> = strangers.iter().map(|stranger| stranger.record(2, &metadata(9))).collect();
     let mine = frames::member(&frames::peer(&[&target.id[..], &[0; 8]].concat(), nowhere), 0, 0);
-    let wishes = frames::bytes(&vec![7; 7 << 20]);
+    let requests = frames::bytes(&vec![7; 7 << 20]);
     let few = |all: &[u8], each: usize| all[..4 * each].to_vec();
-    let (member, goodbye) = (members.len() / STRANGERS, right.len() / STRANGERS);
+    let (member, leave) = (members.len() / FAKE_NODES, right.len() / FAKE_NODES);
     let some = few(&members, member);
     let payloads = [
         // Short frames are also useful as fuzzer inputs.
-        frames::variant(0, &[state(&some, &few(&right, goodbye), &records[..4])]),
-        frames::variant(0, &[state(&some, &few(&forged, goodbye), &later[..4])]),
+        frames::variant(0, &[state(&some, &few(&right, leave), &records[..4])]),
+        frames::variant(0, &[state(&some, &few(&forged, leave), &later[..4])]),
         frames::variant(1, &[frames::number(0, 7)]),
         frames::variant(2, &[frames::bytes(&[0; 96]), frames::bytes(&[0x80; 64])]),
         frames::variant(3, &[frames::bytes(&some)]),
@@ -206,7 +207,7 @@ pub(crate) fn frames(target: Target) {
         frames::variant(0, &[state(&members, &right, &records)]),
         frames::variant(0, &[state(&members, &forged, &later)]),
         frames::variant(0, &[state(&mine.repeat(1_000), &[], &[])]),
-        frames::variant(4, &[state(&[], &[], &[]), wishes]),
+        frames::variant(4, &[state(&[], &[], &[]), requests]),
         frames::variant(3, &[frames::bytes(&vec![0; 7 << 20])]),
         frames::variant(2, &[frames::bytes(&[0; 96]), frames::bytes(&vec![0x80; 7 << 20])]),
         [frames::number(4, 2), frames::number(0, 0), frames::number(4, 7 << 20), vec![0x80; 7 << 20]]
@@ -215,31 +216,31 @@ pub(crate) fn frames(target: Target) {
         vec![0; 64],
     ];
     for (number, payload) in payloads.iter().cycle().enumerate() {
-        if target.is_over() {
+        if target.is_past_deadline() {
             return;
         }
-        target.ask(hosts[number % hosts.len()], &mut envelopes, payload);
+        target.request(hosts[number % hosts.len()], &mut envelopes, payload);
     }
 }
 
 /// Sends bootstrap state with as many signatures as fit in a message. Verifying one costs more than the rest of the
 /// frame.
-pub(crate) fn knowledge(target: Target) {
+pub(crate) fn send_signed_state(target: AttackTarget) {
     let mut rng = StdRng::seed_from_u64(8);
-    let mut envelopes = Envelopes::new(&mut rng, target.stolen);
-    let sender = Stranger::new(&mut rng, ([127, 0, 0, 1], 9).into());
-    let told = sender.knowledge(target.id);
+    let mut envelopes = EnvelopeBuilder::new(&mut rng, target.stolen);
+    let sender = FakeNode::new(&mut rng, ([127, 0, 0, 1], 9).into());
+    let told = sender.bootstrap_request(target.id);
     let host = loopback();
-    while !target.is_over() {
-        target.ask(host, &mut envelopes, &told);
+    while !target.is_past_deadline() {
+        target.request(host, &mut envelopes, &told);
     }
 }
 
 /// Opens connections that announce a maximum-size frame and then stall, at its start or just before its end.
-pub(crate) fn half_open(target: Target) {
+pub(crate) fn half_open(target: AttackTarget) {
     let hosts: Vec<_> = (0..6).map(|_| loopback()).collect();
     let piece = vec![0xc7; 64 << 10];
-    while !target.is_over() {
+    while !target.is_past_deadline() {
         let mut streams = Vec::new();
         for (number, host) in hosts.iter().cycle().take(120).enumerate() {
             let Some(mut stream) = connect_from(*host, target.gossip) else { continue };
@@ -249,7 +250,7 @@ pub(crate) fn half_open(target: Target) {
             let pieces = if number % 3 == 0 { 100 } else { 0 };
             (0..pieces).try_for_each(|_| stream.write_all(&piece)).ok();
             streams.push(stream);
-            if target.is_over() {
+            if target.is_past_deadline() {
                 return;
             }
         }
@@ -257,7 +258,7 @@ pub(crate) fn half_open(target: Target) {
 }
 
 /// Acts as a dialled peer that replies with a maximum-size response, slowly, or with a list of empty entries.
-pub(crate) fn answers(target: Target) {
+pub(crate) fn serve_malicious_replies(target: AttackTarget) {
     let listeners: Vec<_> = (0..12).map(|_| TcpListener::bind((loopback(), 7946)).unwrap()).collect();
     let addrs: Vec<_> = listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect();
     let nothings = [
@@ -270,7 +271,7 @@ pub(crate) fn answers(target: Target) {
     let nothings = Arc::new(nothings.concat());
     for (number, listener) in listeners.into_iter().enumerate() {
         let nothings = nothings.clone();
-        let mut envelopes = Envelopes::new(&mut StdRng::seed_from_u64(number as u64), target.stolen);
+        let mut envelopes = EnvelopeBuilder::new(&mut StdRng::seed_from_u64(number as u64), target.stolen);
         // The threads end with the process, since a connection may arrive at any time.
         thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
@@ -283,15 +284,15 @@ pub(crate) fn answers(target: Target) {
             }
         });
     }
-    while !target.is_over() {
+    while !target.is_past_deadline() {
         post(target.http, "/v1/join", &format!("{{\"addrs\":[\"{}\"]}}", addrs.join("\",\"")));
     }
 }
 
 /// Sends many valid API requests to join addresses that have no host.
-pub(crate) fn joins(target: Target) {
+pub(crate) fn joins(target: AttackTarget) {
     let mut next = 0_u32;
-    while !target.is_over() {
+    while !target.is_past_deadline() {
         let addrs: Vec<_> = (0..64)
             .map(|_| {
                 next += 1;
@@ -306,8 +307,8 @@ pub(crate) fn joins(target: Target) {
 
 /// Runs API clients that request the largest responses and never read them, and clients that never finish their
 /// request.
-pub(crate) fn slow_readers(target: Target) {
-    while !target.is_over() {
+pub(crate) fn slow_readers(target: AttackTarget) {
+    while !target.is_past_deadline() {
         let mut clients = Vec::new();
         for number in 0..200 {
             let Ok(mut client) = TcpStream::connect(target.http) else { continue };
@@ -319,8 +320,8 @@ pub(crate) fn slow_readers(target: Target) {
             clients.push(client);
         }
         let begin = now();
-        within(Duration::from_secs(60), || {
-            let is_over = target.is_over() || begin.elapsed() > Duration::from_secs(2);
+        poll_until(Duration::from_secs(60), || {
+            let is_over = target.is_past_deadline() || begin.elapsed() > Duration::from_secs(2);
             is_over.then_some(()).ok_or_else(|| "they stay".to_owned())
         });
     }

@@ -10,14 +10,14 @@ use sha2::{Digest as _, Sha256};
 pub(crate) const CLUSTER: &str = "chronik";
 
 /// A fake node: a signing key and the identity that it claims.
-pub(crate) struct Stranger {
+pub(crate) struct FakeNode {
     key: SigningKey,
     pub(crate) id: [u8; 16],
     pub(crate) addr: SocketAddr,
     pub(crate) epoch: u64,
 }
 
-impl Stranger {
+impl FakeNode {
     pub(crate) fn new(rng: &mut StdRng, addr: SocketAddr) -> Self {
         let key = SigningKey::from_bytes(&rng.random());
         let digest =
@@ -32,16 +32,16 @@ impl Stranger {
         sign(&self.key, domain, content)
     }
 
-    pub(crate) fn life(&self) -> Vec<u8> {
+    pub(crate) fn generation(&self) -> Vec<u8> {
         [&self.id[..], &(self.epoch << 16).to_be_bytes()].concat()
     }
 
     pub(crate) fn peer(&self) -> Vec<u8> {
-        peer(&self.life(), self.addr)
+        peer(&self.generation(), self.addr)
     }
 
     /// Encodes the node's metadata version, process number and signature for this generation.
-    fn account(&self, version: u32, metadata: &[u8]) -> Vec<u8> {
+    fn sign_metadata(&self, version: u32, metadata: &[u8]) -> Vec<u8> {
         let ip = match self.addr.ip() {
             IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
             IpAddr::V6(ip) => ip.octets(),
@@ -60,7 +60,7 @@ impl Stranger {
 
     /// Encodes the node's record for a state exchange.
     pub(crate) fn record(&self, version: u32, metadata: &[u8]) -> Vec<u8> {
-        let seal = self.account(version, metadata);
+        let seal = self.sign_metadata(version, metadata);
         map(&[
             (2, number(0, version.into())),
             (3, bytes(metadata)),
@@ -72,13 +72,13 @@ impl Stranger {
 
     /// Encodes the node's record for a datagram.
     pub(crate) fn rumour(&self, version: u32, metadata: &[u8]) -> Vec<u8> {
-        let seal = self.account(version, metadata);
+        let seal = self.sign_metadata(version, metadata);
         [&[1], &self.peer()[..], &version.to_be_bytes(), &7_u64.to_be_bytes(), &seal, metadata].concat()
     }
 
     /// Encodes a maximum-size bootstrap request to node `to`, filled with signed reports that each have a different
     /// number.
-    pub(crate) fn knowledge(&self, to: [u8; 16]) -> Vec<u8> {
+    pub(crate) fn bootstrap_request(&self, to: [u8; 16]) -> Vec<u8> {
         let report = |number: u64| {
             let content = map(&[(0, super::frames::number(0, number)), (3, vec![0xa0])]);
             statement(&self.key, "chronik-agent report 1", &content)
@@ -91,10 +91,10 @@ impl Stranger {
     }
 
     /// Encodes the node's leave message, valid or forged, for a state exchange.
-    pub(crate) fn goodbye(&self, is_right: bool) -> Vec<u8> {
-        let mut seal = self.sign("chronik-agent goodbye 1", &self.life());
+    pub(crate) fn leave_message(&self, is_right: bool) -> Vec<u8> {
+        let mut seal = self.sign("chronik-agent goodbye 1", &self.generation());
         seal[40] ^= u8::from(!is_right);
-        [self.life(), seal].concat()
+        [self.generation(), seal].concat()
     }
 }
 

@@ -3,21 +3,21 @@
 use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
 
 use chronik_agent::{
-    gossip::{Claimed, MetadataError, Record, Stamp},
+    gossip::{MetadataError, Record, Stamp, UnverifiedProof},
     node::{ClusterName, NodeId},
-    signing::Seal,
+    signing::SignatureWithKey,
 };
 
-type Records = BTreeMap<(NodeId, Stamp), BTreeMap<(Seal, Box<[u8]>), Arc<Record>>>;
+type SharedRecordCache = BTreeMap<(NodeId, Stamp), BTreeMap<(SignatureWithKey, Box<[u8]>), Arc<Record>>>;
 
 thread_local! {
-    static RECORDS: RefCell<Records> = RefCell::default();
+    static RECORDS: RefCell<SharedRecordCache> = RefCell::default();
 }
 
 /// Decodes a node's record, or returns the copy that another node on this thread has already decoded.
-pub(super) fn read(
+pub(super) fn decode_cached(
     cluster: &ClusterName,
-    claimed: Claimed,
+    claimed: UnverifiedProof,
     bytes: &[u8],
 ) -> Result<Arc<Record>, MetadataError> {
     RECORDS.with_borrow_mut(|records| {

@@ -20,8 +20,8 @@ use foca::{
 use rand::{SeedableRng as _, rngs::StdRng};
 
 /// A node that runs only the SWIM engine.
-pub(crate) struct Bare {
-    foca: Foca<Peer, Codec, StdRng, NoCustomBroadcast>,
+pub(crate) struct PlainFoca {
+    foca: Foca<Peer, PlainFocaCodec, StdRng, NoCustomBroadcast>,
     runtime: AccumulatingRuntime<Peer>,
     timers: BTreeMap<(Instant, u8, u64), Timer<Peer>>,
     armed: u64,
@@ -30,10 +30,10 @@ pub(crate) struct Bare {
     pub(super) changes: Vec<(SocketAddr, MemberStatus)>,
 }
 
-impl Bare {
+impl PlainFoca {
     pub(super) fn new(me: Peer, config: Config, seed: u64) -> Self {
         Self {
-            foca: Foca::new(me, config, StdRng::seed_from_u64(seed), Codec),
+            foca: Foca::new(me, config, StdRng::seed_from_u64(seed), PlainFocaCodec),
             runtime: AccumulatingRuntime::new(),
             timers: BTreeMap::new(),
             armed: 0,
@@ -43,7 +43,7 @@ impl Bare {
     }
 
     /// Gives the engine its initial members.
-    pub(super) fn meet(&mut self, members: impl Iterator<Item = Peer>, now: Instant) {
+    pub(super) fn add_members(&mut self, members: impl Iterator<Item = Peer>, now: Instant) {
         let me = self.foca.identity().id;
         let members = members.filter(|peer| peer.id != me).map(Member::alive);
         self.call(now, |foca, runtime| foca.apply_many(members, false, runtime));
@@ -91,7 +91,7 @@ impl Bare {
         &mut self,
         now: Instant,
         call: impl FnOnce(
-            &mut Foca<Peer, Codec, StdRng, NoCustomBroadcast>,
+            &mut Foca<Peer, PlainFocaCodec, StdRng, NoCustomBroadcast>,
             &mut AccumulatingRuntime<Peer>,
         ) -> Result<(), foca::Error>,
     ) {
@@ -124,21 +124,21 @@ impl Bare {
 }
 
 /// memberlist's default configuration, with `SuspicionMult` 4, and without Lifeguard, which memberlist cannot switch off.
-pub(crate) fn like_memberlist(size: u32) -> Config {
+pub(crate) fn memberlist_config(size: u32) -> Config {
     let mut config = Config::new_lan(size.try_into().unwrap());
     config.suspect_to_down_after = Duration::from_secs(4).mul_f64(f64::from(size).log10().max(1.0));
     config
 }
 
-struct Codec;
+struct PlainFocaCodec;
 
 #[derive(Debug, thiserror::Error)]
 #[error("does not fit, or does not read")]
-struct Broken;
+struct PlainFocaCodecError;
 
-const PEER: usize = 16 + 4 + 2 + 8 + 2;
+const PEER_LEN: usize = 16 + 4 + 2 + 8 + 2;
 
-fn put(peer: &Peer, out: &mut impl BufMut) {
+fn encode_peer(peer: &Peer, out: &mut impl BufMut) {
     let SocketAddr::V4(addr) = peer.addr() else { panic!("the simulated network is IPv4") };
     out.put_slice(peer.id.as_bytes());
     out.put_slice(&addr.ip().octets());
@@ -147,26 +147,30 @@ fn put(peer: &Peer, out: &mut impl BufMut) {
     out.put_u16(peer.bump());
 }
 
-fn get(bytes: &mut impl Buf) -> Result<Peer, Broken> {
-    if bytes.remaining() < PEER {
-        return Err(Broken);
+fn decode_peer(bytes: &mut impl Buf) -> Result<Peer, PlainFocaCodecError> {
+    if bytes.remaining() < PEER_LEN {
+        return Err(PlainFocaCodecError);
     }
     let mut id = [0; 16];
     bytes.copy_to_slice(&mut id);
     let mut ip = [0; 4];
     bytes.copy_to_slice(&mut ip);
-    let id = NodeId::try_from(id).map_err(|_| Broken)?;
+    let id = NodeId::try_from(id).map_err(|_| PlainFocaCodecError)?;
     let addr = (ip, bytes.get_u16()).into();
     Ok(Peer::new(id, addr, Epoch(bytes.get_u64()), bytes.get_u16()))
 }
 
-impl foca::Codec<Peer> for Codec {
-    type Error = Broken;
+impl foca::Codec<Peer> for PlainFocaCodec {
+    type Error = PlainFocaCodecError;
 
-    fn encode_header(&mut self, header: &Header<Peer>, mut out: impl BufMut) -> Result<(), Broken> {
-        put(&header.src, &mut out);
+    fn encode_header(
+        &mut self,
+        header: &Header<Peer>,
+        mut out: impl BufMut,
+    ) -> Result<(), PlainFocaCodecError> {
+        encode_peer(&header.src, &mut out);
         out.put_u16(header.src_incarnation);
-        put(&header.dst, &mut out);
+        encode_peer(&header.dst, &mut out);
         let (tag, number, peer) = match &header.message {
             Message::Ping(number) => (1, *number, None),
             Message::Ack(number) => (2, *number, None),
@@ -182,39 +186,43 @@ impl foca::Codec<Peer> for Codec {
         };
         out.put_slice(&[tag, number]);
         if let Some(peer) = peer {
-            put(peer, &mut out);
+            encode_peer(peer, &mut out);
         }
         Ok(())
     }
 
-    fn decode_header(&mut self, mut bytes: impl Buf) -> Result<Header<Peer>, Broken> {
-        let src = get(&mut bytes)?;
-        let src_incarnation = bytes.try_get_u16().map_err(|_| Broken)?;
-        let dst = get(&mut bytes)?;
-        let tag = bytes.try_get_u8().map_err(|_| Broken)?;
-        let probe_number = bytes.try_get_u8().map_err(|_| Broken)?;
+    fn decode_header(&mut self, mut bytes: impl Buf) -> Result<Header<Peer>, PlainFocaCodecError> {
+        let src = decode_peer(&mut bytes)?;
+        let src_incarnation = bytes.try_get_u16().map_err(|_| PlainFocaCodecError)?;
+        let dst = decode_peer(&mut bytes)?;
+        let tag = bytes.try_get_u8().map_err(|_| PlainFocaCodecError)?;
+        let probe_number = bytes.try_get_u8().map_err(|_| PlainFocaCodecError)?;
         let message = match tag {
             1 => Message::Ping(probe_number),
             2 => Message::Ack(probe_number),
-            3 => Message::PingReq { target: get(&mut bytes)?, probe_number },
-            4 => Message::IndirectPing { origin: get(&mut bytes)?, probe_number },
-            5 => Message::IndirectAck { target: get(&mut bytes)?, probe_number },
-            6 => Message::ForwardedAck { origin: get(&mut bytes)?, probe_number },
+            3 => Message::PingReq { target: decode_peer(&mut bytes)?, probe_number },
+            4 => Message::IndirectPing { origin: decode_peer(&mut bytes)?, probe_number },
+            5 => Message::IndirectAck { target: decode_peer(&mut bytes)?, probe_number },
+            6 => Message::ForwardedAck { origin: decode_peer(&mut bytes)?, probe_number },
             7 => Message::Announce,
             8 => Message::Feed,
             9 => Message::Gossip,
             10 => Message::Broadcast,
             11 => Message::TurnUndead,
-            _ => return Err(Broken),
+            _ => return Err(PlainFocaCodecError),
         };
         Ok(Header { src, src_incarnation, dst, message })
     }
 
-    fn encode_member(&mut self, member: &Member<Peer>, mut out: impl BufMut) -> Result<(), Broken> {
-        if out.remaining_mut() < PEER + 3 {
-            return Err(Broken);
+    fn encode_member(
+        &mut self,
+        member: &Member<Peer>,
+        mut out: impl BufMut,
+    ) -> Result<(), PlainFocaCodecError> {
+        if out.remaining_mut() < PEER_LEN + 3 {
+            return Err(PlainFocaCodecError);
         }
-        put(member.id(), &mut out);
+        encode_peer(member.id(), &mut out);
         out.put_u16(member.incarnation());
         out.put_u8(match member.state() {
             State::Alive => 0,
@@ -224,14 +232,14 @@ impl foca::Codec<Peer> for Codec {
         Ok(())
     }
 
-    fn decode_member(&mut self, mut bytes: impl Buf) -> Result<Member<Peer>, Broken> {
-        let peer = get(&mut bytes)?;
-        let incarnation = bytes.try_get_u16().map_err(|_| Broken)?;
-        let state = match bytes.try_get_u8().map_err(|_| Broken)? {
+    fn decode_member(&mut self, mut bytes: impl Buf) -> Result<Member<Peer>, PlainFocaCodecError> {
+        let peer = decode_peer(&mut bytes)?;
+        let incarnation = bytes.try_get_u16().map_err(|_| PlainFocaCodecError)?;
+        let state = match bytes.try_get_u8().map_err(|_| PlainFocaCodecError)? {
             0 => State::Alive,
             1 => State::Suspect,
             2 => State::Down,
-            _ => return Err(Broken),
+            _ => return Err(PlainFocaCodecError),
         };
         Ok(Member::new(peer, incarnation, state))
     }

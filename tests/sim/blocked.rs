@@ -3,17 +3,17 @@
 
 use chronik_agent::gossip::{Dial, Transmit};
 
-use super::{Node, SOCKET_BUFFER, World, network::Happening, process::Process};
+use super::{HostIndex, SOCKET_BUFFER, Simulation, network::SimEvent, process::SimProcess};
 
 /// Input and output that wait for the end of an anomaly.
 #[derive(Default)]
-pub(super) struct Blocked {
-    came: Vec<Happening>,
+pub(super) struct BlockedIo {
+    received: Vec<SimEvent>,
     transmits: Vec<Transmit>,
     dials: Vec<Dial>,
 }
 
-impl Blocked {
+impl BlockedIo {
     pub(super) fn hold(
         &mut self,
         transmits: impl Iterator<Item = Transmit>,
@@ -24,15 +24,15 @@ impl Blocked {
     }
 }
 
-impl World {
+impl Simulation {
     /// Begins an anomaly at a member.
-    pub(crate) fn block(&mut self, node: Node) {
-        self.hosts[node].blocked = Some(Blocked::default());
+    pub(crate) fn block(&mut self, node: HostIndex) {
+        self.hosts[node].blocked = Some(BlockedIo::default());
     }
 
     /// Ends the anomaly: sends the held output, then delivers the held input.
-    pub(crate) fn unblock(&mut self, node: Node) {
-        let Blocked { came, transmits, dials } = self.hosts[node].blocked.take().unwrap();
+    pub(crate) fn unblock(&mut self, node: HostIndex) {
+        let BlockedIo { received: came, transmits, dials } = self.hosts[node].blocked.take().unwrap();
         for Transmit { to, payload } in transmits {
             self.send_datagram(node, to, payload);
         }
@@ -45,13 +45,13 @@ impl World {
     }
 
     /// Holds input for a blocked member; returns the input if it should be delivered now.
-    pub(super) fn hold_back(&mut self, node: Node, happening: Happening) -> Option<Happening> {
+    pub(super) fn hold_back(&mut self, node: HostIndex, happening: SimEvent) -> Option<SimEvent> {
         let Some(blocked) = &mut self.hosts[node].blocked else { return Some(happening) };
         match happening {
-            Happening::Wake(_) | Happening::Heartbeat(..) => Some(happening),
-            Happening::Datagram { .. } | Happening::Request { .. } | Happening::Reply { .. } => {
-                if blocked.came.len() < SOCKET_BUFFER {
-                    blocked.came.push(happening);
+            SimEvent::Wake(_) | SimEvent::Heartbeat(..) => Some(happening),
+            SimEvent::Datagram { .. } | SimEvent::Request { .. } | SimEvent::Reply { .. } => {
+                if blocked.received.len() < SOCKET_BUFFER {
+                    blocked.received.push(happening);
                 }
                 None
             }
@@ -59,15 +59,15 @@ impl World {
     }
 
     /// Adds and starts `count` hosts that run only the SWIM engine and already know each other.
-    pub(crate) fn add_bare_hosts(&mut self, count: usize, config: foca::Config) -> Vec<Node> {
-        self.bare = Some(config);
+    pub(crate) fn add_plain_foca_hosts(&mut self, count: usize, config: foca::Config) -> Vec<HostIndex> {
+        self.plain_foca_config = Some(config);
         let nodes = self.add_hosts(count, "bare");
         nodes.iter().for_each(|node| self.start(*node));
         let peers: Vec<_> = nodes.iter().map(|node| self.peer(*node)).collect();
         let now = self.now;
         for node in &nodes {
-            let bare = self.hosts[*node].process.as_mut().and_then(Process::bare_mut).unwrap();
-            bare.meet(peers.iter().copied(), now);
+            let bare = self.hosts[*node].process.as_mut().and_then(SimProcess::plain_foca_mut).unwrap();
+            bare.add_members(peers.iter().copied(), now);
             self.drain(*node);
         }
         nodes

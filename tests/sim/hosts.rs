@@ -3,9 +3,9 @@
 use std::{num::NonZeroU16, time::Duration};
 
 use chronik_agent::{
-    bootstrap::{FoundingRecord, NodeRecord},
+    bootstrap::{BootstrapRecord, NodeRecord},
     gossip::{Gossip, Peer, Settings},
-    membership::{FoundingNews, Metadata},
+    membership::{BootstrapSummary, Metadata},
     node::{Epoch, Role},
     signing::NodeKey,
     wire::Encryption,
@@ -13,11 +13,11 @@ use chronik_agent::{
 use rand::RngExt as _;
 use zeroize::Zeroizing;
 
-use super::{Node, World, alike, bare, process::Process};
+use super::{HostIndex, Simulation, alike, bare, process::SimProcess};
 
-impl World {
+impl Simulation {
     /// Starts the process of a host, with whatever is on its disk.
-    pub(crate) fn start(&mut self, node: Node) {
+    pub(crate) fn start(&mut self, node: HostIndex) {
         let passed = i64::try_from(self.now.duration_since(self.start).as_millis()).unwrap();
         let secret = Zeroizing::new(self.rng.random());
         let host = &mut self.hosts[node];
@@ -25,27 +25,27 @@ impl World {
         let former = host.disk.as_ref().map(|disk| disk.epoch);
         let epoch = Epoch::next(former, unix_ms);
         let founding = host.disk.take().map(|disk| disk.founding);
-        let founding = founding.unwrap_or_else(|| FoundingRecord::blank(NodeKey::new(&secret)));
+        let founding = founding.unwrap_or_else(|| BootstrapRecord::blank(NodeKey::new(&secret)));
         let key = founding.key.clone();
         let record = NodeRecord { epoch, founding };
         host.disk = Some(record.clone());
         host.boot += 1;
-        host.alarm = None;
+        host.next_wake = None;
         host.seen_index = 0;
-        if let Some(config) = &self.bare {
+        if let Some(config) = &self.plain_foca_config {
             let me = Peer::new(key.id(), host.addr, epoch, 0);
-            let bare = bare::Bare::new(me, config.clone(), self.rng.random());
-            host.process = Some(Process::Bare(Box::new(bare)));
+            let bare = bare::PlainFoca::new(me, config.clone(), self.rng.random());
+            host.process = Some(SimProcess::PlainFoca(Box::new(bare)));
             return;
         }
-        let zone = host.plan.as_ref().map_or(Some("a"), |plan| plan.zone);
+        let zone = host.bootstrap_settings.as_ref().map_or(Some("a"), |plan| plan.zone);
         let metadata = Metadata {
             name: host.name.parse().unwrap(),
             role: Role::Server,
-            expect: host.plan.as_ref().map_or(NonZeroU16::new(3), |plan| plan.expect),
+            expect: host.bootstrap_settings.as_ref().map_or(NonZeroU16::new(3), |plan| plan.expect),
             endpoints: [("raft".parse().unwrap(), host.addr.to_string())].into(),
             tags: zone.map(|zone| ("zone".parse().unwrap(), zone.to_owned())).into_iter().collect(),
-            founding: FoundingNews::default(),
+            founding: BootstrapSummary::default(),
         };
         let settings = Settings {
             cluster: host.cluster.clone(),
@@ -57,21 +57,21 @@ impl World {
             metadata,
             cached: vec![],
             encryption: self.keyring.clone().map(|keyring| Encryption { keyring, boot: self.rng.random() }),
-            read_record: alike::read,
+            read_record: alike::decode_cached,
             seed: self.rng.random(),
         };
         let mut gossip = Gossip::new(settings, self.now).unwrap();
-        if host.plan.is_some() {
+        if host.bootstrap_settings.is_some() {
             self.start_machine(node, gossip, record);
         } else {
             gossip.set_seeds(host.seeds.iter().copied(), self.now);
-            host.process = Some(Process::Gossip(Box::new(gossip)));
+            host.process = Some(SimProcess::Gossip(Box::new(gossip)));
         }
         self.drain(node);
     }
 
     /// Starts all `nodes` within the next 50 ms, in random order.
-    pub(crate) fn start_all(&mut self, nodes: &[Node]) {
+    pub(crate) fn start_all(&mut self, nodes: &[HostIndex]) {
         let mut order: Vec<_> = nodes.iter().map(|node| (self.rng.random_range(0..50), *node)).collect();
         order.sort_unstable();
         let begin = self.now;
@@ -82,13 +82,13 @@ impl World {
     }
 
     /// Kills a process. Its host stays up and refuses connections.
-    pub(crate) fn crash(&mut self, node: Node) {
+    pub(crate) fn crash(&mut self, node: HostIndex) {
         self.hosts[node].process = None;
         self.hosts[node].paused = None;
     }
 
     /// Wipes the disk of a host whose process does not run.
-    pub(crate) fn wipe(&mut self, node: Node) {
+    pub(crate) fn wipe(&mut self, node: HostIndex) {
         assert!(self.hosts[node].process.is_none());
         self.hosts[node].disk = None;
         if let Some(server) = &mut self.hosts[node].server {
@@ -97,32 +97,32 @@ impl World {
     }
 
     /// Copies one host's disk to another, as a cloned volume does.
-    pub(crate) fn clone_disk(&mut self, from: Node, to: Node) {
+    pub(crate) fn clone_disk(&mut self, from: HostIndex, to: HostIndex) {
         self.hosts[to].disk = self.hosts[from].disk.clone();
     }
 
     /// Sets the epoch on a disk, as restoring an old volume does.
-    pub(crate) fn set_epoch_on_disk(&mut self, node: Node, epoch: Epoch) {
+    pub(crate) fn set_epoch_on_disk(&mut self, node: HostIndex, epoch: Epoch) {
         if let Some(disk) = &mut self.hosts[node].disk {
             disk.epoch = epoch;
         }
     }
 
-    pub(crate) fn epoch_on_disk(&self, node: Node) -> Epoch {
+    pub(crate) fn epoch_on_disk(&self, node: HostIndex) -> Epoch {
         self.hosts[node].disk.as_ref().unwrap().epoch
     }
 
     /// Pauses a process.
-    pub(crate) fn pause(&mut self, node: Node) {
+    pub(crate) fn pause(&mut self, node: HostIndex) {
         self.hosts[node].paused = Some(Vec::new());
     }
 
     /// Resumes a paused process. Buffered input is delivered before timers fire, as `Gossip` requires.
-    pub(crate) fn resume(&mut self, node: Node) {
+    pub(crate) fn resume(&mut self, node: HostIndex) {
         for happening in self.hosts[node].paused.take().unwrap() {
             self.deliver(node, happening);
         }
-        self.hosts[node].alarm = None;
+        self.hosts[node].next_wake = None;
         self.wake(node);
     }
 }

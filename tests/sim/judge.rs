@@ -4,24 +4,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_agent::{
-    bootstrap::{ClusterId, Decision, Founder, FoundingRecord, NodeRecord, Reason, Status},
+    bootstrap::{BootstrapRecord, ClusterId, Decision, Founder, NodeRecord, Reason, Status},
     node::NodeId,
 };
 
 /// Invariant checker that sees every published decision and every state write.
 #[derive(Default)]
-pub(crate) struct Judge {
+pub(crate) struct InvariantChecker {
     /// Every cluster that has appeared in any server's decision.
     pub(crate) clusters: BTreeSet<ClusterId>,
     /// The founders in each server's bootstrap decision.
-    told: BTreeMap<(NodeId, ClusterId), Vec<Founder>>,
+    founders: BTreeMap<(NodeId, ClusterId), Vec<Founder>>,
     /// Servers that have been given a cluster, which must never be withdrawn.
     decided: BTreeSet<NodeId>,
     /// Descriptions of the invariant violations found.
     pub(crate) violations: Vec<String>,
 }
 
-impl Judge {
+impl InvariantChecker {
     pub(super) fn check_decision(&mut self, who: NodeId, status: &Status) {
         let decision = &status.decision;
         match decision {
@@ -48,7 +48,7 @@ impl Judge {
             self.violations.push(format!("two foundings: {:?}", self.clusters));
         }
         if let Decision::Bootstrap(group) = decision {
-            let told = self.told.entry((who, group.cluster_id)).or_insert_with(|| group.founders.clone());
+            let told = self.founders.entry((who, group.cluster_id)).or_insert_with(|| group.founders.clone());
             if *told != group.founders {
                 self.violations.push(format!("the founders that {who} was told have changed"));
             }
@@ -59,7 +59,7 @@ impl Judge {
         let (was, is) = (&before.founding, &after.founding);
         let knows = |id| is.knowledge.foundings.contains_key(id);
         let own =
-            |record: &FoundingRecord| record.knowledge.reports.get(&record.node_id()).map(|own| own.number);
+            |record: &BootstrapRecord| record.knowledge.reports.get(&record.node_id()).map(|own| own.number);
         let went_back = [
             ("its epoch", before.epoch > after.epoch),
             ("its id", was.node_id() != is.node_id()),

@@ -2,15 +2,15 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::{Node, World};
+use super::{HostIndex, Simulation};
 
 /// Constants of FNV-1 with words of 64 bits.
-const OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
-const PRIME: u64 = 0x0100_0000_01b3;
+const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
+const FNV_PRIME: u64 = 0x0100_0000_01b3;
 
 /// Kinds of packets.
 #[derive(Clone, Copy)]
-pub(super) enum Sent {
+pub(super) enum SentPacketKind {
     Datagram = 1,
     /// A TCP connection opened with a request.
     Dial,
@@ -22,15 +22,15 @@ pub(super) enum Sent {
 
 /// A running hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Log(u64);
+pub(crate) struct TrafficHash(u64);
 
-impl Default for Log {
+impl Default for TrafficHash {
     fn default() -> Self {
-        Self(OFFSET)
+        Self(FNV_OFFSET)
     }
 }
 
-impl Log {
+impl TrafficHash {
     /// Returns the hash of all packets sent so far.
     pub(crate) fn hash(self) -> u64 {
         self.0
@@ -42,12 +42,12 @@ impl Log {
         let mut last = [0; 8];
         last[..rest.len()].copy_from_slice(rest);
         for word in words.iter().chain([&last]) {
-            self.0 = self.0.wrapping_mul(PRIME) ^ u64::from_le_bytes(*word);
+            self.0 = self.0.wrapping_mul(FNV_PRIME) ^ u64::from_le_bytes(*word);
         }
     }
 
     /// Hashes a packet. Its length is hashed first, so that packet boundaries affect the result.
-    fn add_sent(&mut self, sent: Sent, from: Node, to: SocketAddr, bytes: &[u8]) {
+    fn add_packet(&mut self, sent: SentPacketKind, from: HostIndex, to: SocketAddr, bytes: &[u8]) {
         self.add(&[sent as u8]);
         self.add(&(from as u64).to_le_bytes());
         match to.ip() {
@@ -60,8 +60,14 @@ impl Log {
     }
 }
 
-impl World {
-    pub(super) fn log_sent(&mut self, sent: Sent, from: Node, to: SocketAddr, bytes: &[u8]) {
-        self.log.add_sent(sent, from, to, bytes);
+impl Simulation {
+    pub(super) fn hash_packet(
+        &mut self,
+        sent: SentPacketKind,
+        from: HostIndex,
+        to: SocketAddr,
+        bytes: &[u8],
+    ) {
+        self.traffic_hash.add_packet(sent, from, to, bytes);
     }
 }

@@ -9,127 +9,127 @@ use std::{
 
 use bytes::Bytes;
 use chronik_agent::{
-    gossip::{Dial, ExchangeId, NoAnswer},
+    gossip::{Dial, DialError, ExchangeId},
     wire::{self, Kind},
 };
 use rand::RngExt as _;
 
-use super::{Node, World, log::Sent};
+use super::{HostIndex, Simulation, log::SentPacketKind};
 
 /// Time after which a lost packet of a handshake is sent again (RFC 6298).
-const HANDSHAKE_AGAIN: Duration = Duration::from_secs(1);
+const HANDSHAKE_RETRY: Duration = Duration::from_secs(1);
 /// Time after which the agent abandons a TCP connection.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(3);
 /// Initial retransmission timeout of a lost segment; it doubles on each retry.
 const RETRANSMIT: Duration = Duration::from_millis(200);
 
 /// Network faults and host locations.
-pub(crate) struct Network {
+pub(crate) struct SimNetwork {
     /// Share of datagrams lost.
     pub(crate) loss: f64,
     /// Per-host loss rates for outgoing packets, which override `loss`.
-    pub(crate) egress_loss: BTreeMap<Node, f64>,
+    pub(crate) egress_loss: BTreeMap<HostIndex, f64>,
     /// Datagrams that arrive twice.
-    pub(crate) repeat: Option<Repeat>,
+    pub(crate) duplication: Option<DatagramDuplication>,
     /// Directed pairs that cannot reach each other.
-    cuts: BTreeSet<(Node, Node)>,
+    cuts: BTreeSet<(HostIndex, HostIndex)>,
     /// Directed pairs between which datagrams are lost, and streams are not.
-    pub(crate) udp_cuts: BTreeSet<(Node, Node)>,
+    pub(crate) udp_cuts: BTreeSet<(HostIndex, HostIndex)>,
     /// Sequence numbers of the packets to drop. Datagrams and TCP connections are counted together, from 1.
-    pub(crate) lose: RangeInclusive<u64>,
+    pub(crate) dropped_packets: RangeInclusive<u64>,
     /// Number of packets sent so far.
     sent: u64,
     /// Host positions in a plane, in milliseconds of round-trip time. Hosts without a position share one location.
-    pub(crate) places: BTreeMap<Node, [f64; 2]>,
-    pub(crate) liar: Option<Liar>,
+    pub(crate) positions: BTreeMap<HostIndex, [f64; 2]>,
+    pub(crate) liar: Option<CoordinateForger>,
 }
 
-impl Default for Network {
+impl Default for SimNetwork {
     fn default() -> Self {
         Self {
             loss: 0.0,
             egress_loss: BTreeMap::new(),
-            repeat: None,
+            duplication: None,
             cuts: BTreeSet::new(),
             udp_cuts: BTreeSet::new(),
-            lose: 0..=0,
+            dropped_packets: 0..=0,
             sent: 0,
-            places: BTreeMap::new(),
+            positions: BTreeMap::new(),
             liar: None,
         }
     }
 }
 
-impl Network {
-    fn is_cut(&self, from: Node, to: Node) -> bool {
+impl SimNetwork {
+    fn is_cut(&self, from: HostIndex, to: HostIndex) -> bool {
         self.cuts.contains(&(from, to))
     }
 
     /// Returns true if either direction is cut, which breaks a TCP connection.
-    fn is_cut_either_way(&self, one: Node, other: Node) -> bool {
+    fn is_cut_either_way(&self, one: HostIndex, other: HostIndex) -> bool {
         self.is_cut(one, other) || self.is_cut(other, one)
     }
 
     /// Counts a packet, and returns true if the scenario drops it.
-    fn count_and_lose(&mut self) -> bool {
+    fn count_and_should_drop(&mut self) -> bool {
         self.sent += 1;
-        self.lose.contains(&self.sent)
+        self.dropped_packets.contains(&self.sent)
     }
 
     /// Returns the loss rate for this node's outgoing packets, which include TCP acknowledgements.
-    fn loss_from(&self, node: Node) -> f64 {
+    fn loss_from(&self, node: HostIndex) -> f64 {
         self.egress_loss.get(&node).copied().unwrap_or(self.loss)
     }
 
     /// Returns the round-trip time between two hosts' positions, excluding their own delays.
-    pub(crate) fn distance(&self, one: Node, other: Node) -> Option<Duration> {
-        let ([x, y], [u, v]) = (self.places.get(&one)?, self.places.get(&other)?);
+    pub(crate) fn distance(&self, one: HostIndex, other: HostIndex) -> Option<Duration> {
+        let ([x, y], [u, v]) = (self.positions.get(&one)?, self.positions.get(&other)?);
         Some(Duration::from_secs_f64((x - u).hypot(y - v) / 1e3))
     }
 }
 
 /// Settings for duplicating datagrams.
-pub(crate) struct Repeat {
+pub(crate) struct DatagramDuplication {
     /// Fraction of datagrams that are duplicated.
-    pub(crate) share: f64,
+    pub(crate) fraction: f64,
     /// Longest delay of the second arrival.
-    pub(crate) latest: Duration,
+    pub(crate) max_delay: Duration,
 }
 
 /// A host whose network coordinates are replaced with false ones in transit.
-pub(crate) struct Liar {
-    pub(crate) node: Node,
+pub(crate) struct CoordinateForger {
+    pub(crate) node: HostIndex,
     /// Coordinates as bytes, used in turn.
-    pub(crate) lies: Vec<[u8; 12]>,
+    pub(crate) false_coordinates: Vec<[u8; 12]>,
 }
 
 /// A simulation event: a packet arrives or a timer fires.
-pub(super) enum Happening {
+pub(super) enum SimEvent {
     Datagram {
         from: SocketAddr,
-        to: Node,
+        to: HostIndex,
         payload: Bytes,
     },
     Request {
-        from: Node,
+        from: HostIndex,
         boot: u32,
         exchange: ExchangeId,
-        to: Node,
+        to: HostIndex,
         frame: Bytes,
     },
     Reply {
-        to: Node,
+        to: HostIndex,
         boot: u32,
         exchange: ExchangeId,
-        answer: Result<Bytes, NoAnswer>,
+        answer: Result<Bytes, DialError>,
     },
-    Wake(Node),
+    Wake(HostIndex),
     /// This host's server sends a heartbeat. Ignored if the agent has restarted since it was scheduled.
-    Heartbeat(Node, u32),
+    Heartbeat(HostIndex, u32),
 }
 
-impl Happening {
-    pub(super) fn node(&self) -> Node {
+impl SimEvent {
+    pub(super) fn node(&self) -> HostIndex {
         match self {
             Self::Datagram { to, .. } | Self::Request { to, .. } | Self::Reply { to, .. } => *to,
             Self::Wake(node) | Self::Heartbeat(node, _) => *node,
@@ -153,34 +153,36 @@ fn is_coordinate(message: &[u8]) -> bool {
     message.len() > 15 && message[message.len() - 15..].starts_with(&[0, 13, 8])
 }
 
-impl World {
+impl Simulation {
     /// Cuts every connection between the two sides, both ways.
-    pub(crate) fn cut(&mut self, one: &[Node], other: &[Node]) {
+    pub(crate) fn cut(&mut self, one: &[HostIndex], other: &[HostIndex]) {
         for (a, b) in one.iter().flat_map(|a| other.iter().map(move |b| (*a, *b))) {
             self.network.cuts.extend([(a, b), (b, a)]);
         }
     }
 
     /// Cuts what `from` sends to `to`, and nothing else.
-    pub(crate) fn cut_one_way(&mut self, from: Node, to: Node) {
+    pub(crate) fn cut_one_way(&mut self, from: HostIndex, to: HostIndex) {
         self.network.cuts.insert((from, to));
     }
 
-    pub(crate) fn mend(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.network.cuts.clear();
         self.network.udp_cuts.clear();
     }
 
     /// Returns the one-way delay: the host's own, plus the distance if the hosts have positions.
-    fn latency(&mut self, from: Node, to: Option<Node>) -> Duration {
+    fn latency(&mut self, from: HostIndex, to: Option<HostIndex>) -> Duration {
         let own = Duration::from_micros(self.rng.random_range(200..1_000));
         let way = to.and_then(|to| self.network.distance(from, to)).unwrap_or_default();
         own + way / 2
     }
 
     /// Returns the payload, with its trailing coordinate replaced by the next false one if `from` is the lying host.
-    pub(super) fn with_lie(&self, from: Node, payload: Bytes) -> Bytes {
-        let Some(Liar { node, lies }) = &self.network.liar else { return payload };
+    pub(super) fn forge_coordinate(&self, from: HostIndex, payload: Bytes) -> Bytes {
+        let Some(CoordinateForger { node, false_coordinates: lies }) = &self.network.liar else {
+            return payload;
+        };
         let cluster = &self.hosts[from].cluster;
         match wire::open(cluster, &payload) {
             Ok((Kind::Swim, message)) if from == *node && is_coordinate(message) => {
@@ -195,19 +197,19 @@ impl World {
                     return payload;
                 };
                 let (head, datagram) = reply.split_at(at.saturating_sub(4));
-                let told = self.with_lie(from, Bytes::copy_from_slice(datagram));
+                let told = self.forge_coordinate(from, Bytes::copy_from_slice(datagram));
                 wire::seal(cluster, Kind::Reply, &[head, &told].concat())
             }
             Ok(_) | Err(_) => payload,
         }
     }
 
-    pub(super) fn send_datagram(&mut self, from: Node, to: SocketAddr, payload: Bytes) {
+    pub(super) fn send_datagram(&mut self, from: HostIndex, to: SocketAddr, payload: Bytes) {
         self.traffic.datagrams += 1;
         self.traffic.bytes += payload.len() as u64;
-        self.log_sent(Sent::Datagram, from, to, &payload);
+        self.hash_packet(SentPacketKind::Datagram, from, to, &payload);
         self.record_datagram(from, to, &payload);
-        let lost = self.rng.random_bool(self.network.loss_from(from)) || self.network.count_and_lose();
+        let lost = self.rng.random_bool(self.network.loss_from(from)) || self.network.count_and_should_drop();
         if let Some(count) = &mut self.traffic.coordinates {
             let opened = wire::open(&self.hosts[from].cluster, &payload);
             *count += u64::from(opened.is_ok_and(|(_, message)| is_coordinate(message)));
@@ -217,39 +219,40 @@ impl World {
         let Some(to) = to else {
             return;
         };
-        let payload = self.with_lie(from, payload);
+        let payload = self.forge_coordinate(from, payload);
         if !lost && !self.network.is_cut(from, to) && !self.network.udp_cuts.contains(&(from, to)) {
             let from = self.hosts[from].addr;
-            if let Some(Repeat { share, latest }) = &self.network.repeat
+            if let Some(DatagramDuplication { fraction: share, max_delay: latest }) =
+                &self.network.duplication
                 && self.rng.random_bool(*share)
             {
                 let late = latest.mul_f64(self.rng.random());
-                self.push(at + late, Happening::Datagram { from, to, payload: payload.clone() });
+                self.push(at + late, SimEvent::Datagram { from, to, payload: payload.clone() });
             }
-            self.push(at, Happening::Datagram { from, to, payload });
+            self.push(at, SimEvent::Datagram { from, to, payload });
         }
     }
 
-    pub(super) fn open_stream(&mut self, from: Node, dial: Dial) {
+    pub(super) fn open_stream(&mut self, from: HostIndex, dial: Dial) {
         let Dial { exchange, to, frame, connect_within, .. } = dial;
         let boot = self.hosts[from].boot;
-        self.log_sent(Sent::Dial, from, to, &frame);
+        self.hash_packet(SentPacketKind::Dial, from, to, &frame);
         self.record_request(from, to, &frame);
-        let answer = Err(NoAnswer::Unreached(connect_within));
-        let unreached = Happening::Reply { to: from, boot, exchange, answer };
+        let answer = Err(DialError::Unreached(connect_within));
+        let unreached = SimEvent::Reply { to: from, boot, exchange, answer };
         let Some(to) = self.by_addr.get(&to).copied() else {
             return self.push(self.now + connect_within, unreached);
         };
         let shakes_hands = (1.0 - self.network.loss_from(from)) * (1.0 - self.network.loss_from(to));
-        let is_late = connect_within < HANDSHAKE_AGAIN && !self.rng.random_bool(shakes_hands);
-        if self.network.is_cut_either_way(from, to) || self.network.count_and_lose() || is_late {
+        let is_late = connect_within < HANDSHAKE_RETRY && !self.rng.random_bool(shakes_hands);
+        if self.network.is_cut_either_way(from, to) || self.network.count_and_should_drop() || is_late {
             return self.push(self.now + connect_within, unreached);
         }
-        self.send_stream(from, to, Happening::Request { from, boot, exchange, to, frame });
+        self.send_stream(from, to, SimEvent::Request { from, boot, exchange, to, frame });
     }
 
     /// Sends over TCP. Lost segments delay delivery, and the connection times out after `STREAM_TIMEOUT`.
-    pub(super) fn send_stream(&mut self, from: Node, to: Node, happening: Happening) {
+    pub(super) fn send_stream(&mut self, from: HostIndex, to: HostIndex, happening: SimEvent) {
         let mut late = Duration::ZERO;
         let loss = self.network.loss_from(from).max(self.network.loss_from(to));
         self.traffic.bytes += happening.length();
@@ -263,14 +266,14 @@ impl World {
         let at = self.now + self.latency(from, Some(to)) * 2 + late.min(2 * STREAM_TIMEOUT);
         let broken = late > STREAM_TIMEOUT || self.network.is_cut_either_way(from, to);
         let dialler = match &happening {
-            Happening::Request { from, boot, exchange, .. } => Some((*from, *boot, *exchange)),
-            Happening::Reply { to, boot, exchange, .. } => Some((*to, *boot, *exchange)),
-            Happening::Datagram { .. } | Happening::Wake(_) | Happening::Heartbeat(..) => None,
+            SimEvent::Request { from, boot, exchange, .. } => Some((*from, *boot, *exchange)),
+            SimEvent::Reply { to, boot, exchange, .. } => Some((*to, *boot, *exchange)),
+            SimEvent::Datagram { .. } | SimEvent::Wake(_) | SimEvent::Heartbeat(..) => None,
         };
         match dialler {
             Some((to, boot, exchange)) if broken => {
-                let answer = Err(NoAnswer::Failed("timed out".to_owned()));
-                let reply = Happening::Reply { to, boot, exchange, answer };
+                let answer = Err(DialError::Failed("timed out".to_owned()));
+                let reply = SimEvent::Reply { to, boot, exchange, answer };
                 self.push(self.now + STREAM_TIMEOUT, reply);
             }
             _ => self.push(at, happening),

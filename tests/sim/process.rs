@@ -7,27 +7,27 @@ use std::{
 
 use bytes::Bytes;
 use chronik_agent::{
-    gossip::{Dial, Event, ExchangeId, Gossip, NoAnswer, Transmit},
+    gossip::{Dial, DialError, Event, ExchangeId, Gossip, Transmit},
     machine::Machine,
     membership::{Member, MemberStatus},
     wire::KeyChange,
 };
 
-use super::bare::Bare;
+use super::bare::PlainFoca;
 
 /// A running agent.
-pub(crate) enum Process {
+pub(crate) enum SimProcess {
     Gossip(Box<Gossip>),
-    Whole(Box<Machine>),
-    Bare(Box<Bare>),
+    Machine(Box<Machine>),
+    PlainFoca(Box<PlainFoca>),
 }
 
-impl Process {
+impl SimProcess {
     pub(super) fn gossip(&self) -> &Gossip {
         match self {
             Self::Gossip(gossip) => gossip,
-            Self::Whole(machine) => machine.gossip(),
-            Self::Bare(_) => panic!("nothing but an engine runs on this host"),
+            Self::Machine(machine) => machine.gossip(),
+            Self::PlainFoca(_) => panic!("nothing but an engine runs on this host"),
         }
     }
 
@@ -40,22 +40,22 @@ impl Process {
                 let kept = ids.into_iter().filter(|id| gossip.status(*id).is_some_and(&is_kept));
                 kept.filter_map(|id| gossip.member(id)).collect()
             }
-            Self::Whole(machine) => machine.membership().members.values().cloned().collect(),
-            Self::Bare(_) => Vec::new(),
+            Self::Machine(machine) => machine.membership().members.values().cloned().collect(),
+            Self::PlainFoca(_) => Vec::new(),
         }
     }
 
     pub(super) fn machine(&self) -> Option<&Machine> {
         match self {
-            Self::Gossip(_) | Self::Bare(_) => None,
-            Self::Whole(machine) => Some(machine),
+            Self::Gossip(_) | Self::PlainFoca(_) => None,
+            Self::Machine(machine) => Some(machine),
         }
     }
 
     pub(super) fn machine_mut(&mut self) -> Option<&mut Machine> {
         match self {
-            Self::Gossip(_) | Self::Bare(_) => None,
-            Self::Whole(machine) => Some(machine),
+            Self::Gossip(_) | Self::PlainFoca(_) => None,
+            Self::Machine(machine) => Some(machine),
         }
     }
 
@@ -63,60 +63,60 @@ impl Process {
     pub(super) fn gossip_mut(&mut self) -> Option<&mut Gossip> {
         match self {
             Self::Gossip(gossip) => Some(gossip),
-            Self::Whole(_) | Self::Bare(_) => None,
+            Self::Machine(_) | Self::PlainFoca(_) => None,
         }
     }
 
-    pub(super) fn bare(&self) -> Option<&Bare> {
+    pub(super) fn plain_foca(&self) -> Option<&PlainFoca> {
         match self {
-            Self::Gossip(_) | Self::Whole(_) => None,
-            Self::Bare(bare) => Some(bare),
+            Self::Gossip(_) | Self::Machine(_) => None,
+            Self::PlainFoca(bare) => Some(bare),
         }
     }
 
-    pub(super) fn bare_mut(&mut self) -> Option<&mut Bare> {
+    pub(super) fn plain_foca_mut(&mut self) -> Option<&mut PlainFoca> {
         match self {
-            Self::Gossip(_) | Self::Whole(_) => None,
-            Self::Bare(bare) => Some(bare),
+            Self::Gossip(_) | Self::Machine(_) => None,
+            Self::PlainFoca(bare) => Some(bare),
         }
     }
 
     pub(super) fn handle_datagram(&mut self, from: SocketAddr, datagram: &[u8], now: Instant) {
         match self {
             Self::Gossip(gossip) => gossip.handle_datagram(from, datagram, now),
-            Self::Whole(machine) => machine.handle_datagram(from, datagram, now),
-            Self::Bare(bare) => bare.handle_datagram(datagram, now),
+            Self::Machine(machine) => machine.handle_datagram(from, datagram, now),
+            Self::PlainFoca(bare) => bare.handle_datagram(datagram, now),
         }
     }
 
     pub(super) fn handle_request(&mut self, from: SocketAddr, frame: &[u8], now: Instant) -> Option<Bytes> {
         match self {
             Self::Gossip(gossip) => gossip.handle_request(from, &mut frame.to_vec(), now),
-            Self::Whole(machine) => machine.handle_request(from, &mut frame.to_vec(), now),
-            Self::Bare(_) => None,
+            Self::Machine(machine) => machine.handle_request(from, &mut frame.to_vec(), now),
+            Self::PlainFoca(_) => None,
         }
     }
 
     pub(super) fn handle_reply(
         &mut self,
         exchange: ExchangeId,
-        reply: Result<&[u8], NoAnswer>,
+        reply: Result<&[u8], DialError>,
         now: Instant,
     ) {
         let mut reply = reply.map(<[u8]>::to_vec);
         let reply = reply.as_deref_mut().map_err(|error| error.clone());
         match self {
             Self::Gossip(gossip) => gossip.handle_reply(exchange, reply, now),
-            Self::Whole(machine) => machine.handle_reply(exchange, reply, now),
-            Self::Bare(_) => {}
+            Self::Machine(machine) => machine.handle_reply(exchange, reply, now),
+            Self::PlainFoca(_) => {}
         }
     }
 
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         match self {
             Self::Gossip(gossip) => gossip.handle_timeout(now),
-            Self::Whole(machine) => machine.handle_timeout(now),
-            Self::Bare(bare) => bare.handle_timeout(now),
+            Self::Machine(machine) => machine.handle_timeout(now),
+            Self::PlainFoca(bare) => bare.handle_timeout(now),
         }
     }
 
@@ -124,8 +124,8 @@ impl Process {
     pub(super) fn is_due(&self, now: Instant) -> bool {
         match self {
             Self::Gossip(gossip) => gossip.poll_timeout().is_some_and(|due| due <= now),
-            Self::Whole(_) => true,
-            Self::Bare(bare) => bare.poll_timeout().is_some_and(|due| due <= now),
+            Self::Machine(_) => true,
+            Self::PlainFoca(bare) => bare.poll_timeout().is_some_and(|due| due <= now),
         }
     }
 
@@ -133,19 +133,19 @@ impl Process {
     pub(super) fn poll_timeout(&self, now: Instant) -> Option<Instant> {
         match self {
             Self::Gossip(gossip) => gossip.poll_timeout(),
-            Self::Whole(machine) => {
+            Self::Machine(machine) => {
                 let refresh = now + Duration::from_secs(1);
                 Some(machine.poll_timeout().map_or(refresh, |due| due.min(refresh)))
             }
-            Self::Bare(bare) => bare.poll_timeout(),
+            Self::PlainFoca(bare) => bare.poll_timeout(),
         }
     }
 
     pub(super) fn poll_event(&mut self) -> Option<Event> {
         match self {
             Self::Gossip(gossip) => gossip.poll_event(),
-            Self::Whole(machine) => machine.poll_event(),
-            Self::Bare(_) => None,
+            Self::Machine(machine) => machine.poll_event(),
+            Self::PlainFoca(_) => None,
         }
     }
 
@@ -162,24 +162,24 @@ impl Process {
     pub(super) fn poll_transmit(&mut self) -> Option<Transmit> {
         match self {
             Self::Gossip(gossip) => gossip.poll_transmit(),
-            Self::Whole(machine) => machine.poll_transmit(),
-            Self::Bare(bare) => bare.transmits.pop_front(),
+            Self::Machine(machine) => machine.poll_transmit(),
+            Self::PlainFoca(bare) => bare.transmits.pop_front(),
         }
     }
 
     pub(super) fn poll_dial(&mut self) -> Option<Dial> {
         match self {
             Self::Gossip(gossip) => gossip.poll_dial(),
-            Self::Whole(machine) => machine.poll_dial(),
-            Self::Bare(_) => None,
+            Self::Machine(machine) => machine.poll_dial(),
+            Self::PlainFoca(_) => None,
         }
     }
 
     pub(super) fn leave(&mut self, now: Instant) {
         match self {
             Self::Gossip(gossip) => gossip.leave(now),
-            Self::Whole(machine) => machine.leave(now),
-            Self::Bare(_) => panic!("the baseline does not leave"),
+            Self::Machine(machine) => machine.leave(now),
+            Self::PlainFoca(_) => panic!("the baseline does not leave"),
         }
     }
 }

@@ -2,29 +2,29 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use super::network::Happening;
+use super::network::SimEvent;
 
 #[derive(Default)]
-pub(super) struct Queue {
+pub(super) struct SimEventQueue {
     /// By time, then by the order in which they were queued.
-    happenings: BTreeMap<(Instant, u64), Happening>,
+    events: BTreeMap<(Instant, u64), SimEvent>,
     /// Total number of events queued so far.
     queued: u64,
 }
 
-impl Queue {
-    pub(super) fn push(&mut self, at: Instant, happening: Happening) {
+impl SimEventQueue {
+    pub(super) fn push(&mut self, at: Instant, happening: SimEvent) {
         self.queued += 1;
-        self.happenings.insert((at, self.queued), happening);
+        self.events.insert((at, self.queued), happening);
     }
 
-    pub(super) fn pop(&mut self) -> Option<(Instant, Happening)> {
-        let ((at, _), happening) = self.happenings.pop_first()?;
+    pub(super) fn pop(&mut self) -> Option<(Instant, SimEvent)> {
+        let ((at, _), happening) = self.events.pop_first()?;
         Some((at, happening))
     }
 
     /// Returns the time of the next event.
     pub(super) fn next_at(&self) -> Option<Instant> {
-        self.happenings.first_key_value().map(|((at, _), _)| *at)
+        self.events.first_key_value().map(|((at, _), _)| *at)
     }
 }

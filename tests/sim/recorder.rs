@@ -8,11 +8,11 @@ use chronik_agent::{
     wire::{KeyChange, Keyring, MemberKeys},
 };
 
-use super::{Node, World, process::Process};
+use super::{HostIndex, Simulation, process::SimProcess};
 
 /// Traffic counters and, optionally, the packets themselves.
 #[derive(Default)]
-pub(crate) struct Traffic {
+pub(crate) struct SimTraffic {
     pub(crate) datagrams: u64,
     /// Bytes in datagrams and streams.
     pub(crate) bytes: u64,
@@ -21,54 +21,54 @@ pub(crate) struct Traffic {
     /// Datagrams with a coordinate; counted if set.
     pub(crate) coordinates: Option<u64>,
     /// Packets; recorded if set.
-    pub(crate) tape: Option<Vec<Recorded>>,
+    pub(crate) recording: Option<Vec<RecordedPacket>>,
 }
 
 /// A packet as it was sent.
-pub(crate) struct Recorded {
+pub(crate) struct RecordedPacket {
     from: SocketAddr,
     to: SocketAddr,
     bytes: Bytes,
-    carrier: Carrier,
+    transport: PacketTransport,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Carrier {
+enum PacketTransport {
     Datagram,
     Stream,
 }
 
-impl World {
-    pub(super) fn record_datagram(&mut self, from: Node, to: SocketAddr, bytes: &Bytes) {
-        self.record_packet(Carrier::Datagram, from, to, bytes);
+impl Simulation {
+    pub(super) fn record_datagram(&mut self, from: HostIndex, to: SocketAddr, bytes: &Bytes) {
+        self.record_packet(PacketTransport::Datagram, from, to, bytes);
     }
 
-    pub(super) fn record_request(&mut self, from: Node, to: SocketAddr, bytes: &Bytes) {
-        self.record_packet(Carrier::Stream, from, to, bytes);
+    pub(super) fn record_request(&mut self, from: HostIndex, to: SocketAddr, bytes: &Bytes) {
+        self.record_packet(PacketTransport::Stream, from, to, bytes);
     }
 
-    fn record_packet(&mut self, carrier: Carrier, from: Node, to: SocketAddr, bytes: &Bytes) {
+    fn record_packet(&mut self, carrier: PacketTransport, from: HostIndex, to: SocketAddr, bytes: &Bytes) {
         let from = self.hosts[from].addr;
-        if let Some(tape) = &mut self.traffic.tape {
-            tape.push(Recorded { from, to, bytes: bytes.clone(), carrier });
+        if let Some(tape) = &mut self.traffic.recording {
+            tape.push(RecordedPacket { from, to, bytes: bytes.clone(), transport: carrier });
         }
     }
 
     /// Returns the destinations of the recorded TCP connections.
     pub(crate) fn dialled(&self) -> impl Iterator<Item = SocketAddr> {
-        let tape = self.traffic.tape.iter().flatten();
-        tape.filter(|packet| packet.carrier == Carrier::Stream).map(|packet| packet.to)
+        let tape = self.traffic.recording.iter().flatten();
+        tape.filter(|packet| packet.transport == PacketTransport::Stream).map(|packet| packet.to)
     }
 
     /// Sends each packet again, at once, to its addressee and to every other host. Returns how many requests were answered
     /// with more than a challenge.
-    pub(crate) fn play(&mut self, tape: &[Recorded]) -> usize {
+    pub(crate) fn replay(&mut self, tape: &[RecordedPacket]) -> usize {
         let mut answered = 0;
         for packet in tape {
             for node in 0..self.hosts.len() {
                 let (here, now) = (self.hosts[node].addr, self.now);
                 let Some(process) = self.hosts[node].process.as_mut() else { continue };
-                if packet.carrier == Carrier::Stream {
+                if packet.transport == PacketTransport::Stream {
                     let answer = process.handle_request(packet.from, &packet.bytes, now);
                     answered += usize::from(answer.is_some_and(|answer| answer.len() > 64));
                 } else if packet.to == here {
@@ -84,15 +84,15 @@ impl World {
     }
 
     /// Replaces a running process's gossip keys.
-    pub(crate) fn set_keyring(&mut self, node: Node, keyring: &Keyring) {
-        let gossip = self.hosts[node].process.as_mut().and_then(Process::gossip_mut);
+    pub(crate) fn set_keyring(&mut self, node: HostIndex, keyring: &Keyring) {
+        let gossip = self.hosts[node].process.as_mut().and_then(SimProcess::gossip_mut);
         gossip.expect("gossip runs there alone").set_keyring(keyring.clone());
     }
 
     /// Makes a running process ask all members for their keys, and waits for the answers.
-    pub(crate) fn ask_keys(&mut self, node: Node, change: Option<KeyChange>) -> Vec<MemberKeys> {
+    pub(crate) fn query_keys(&mut self, node: HostIndex, change: Option<KeyChange>) -> Vec<MemberKeys> {
         let now = self.now;
-        let gossip = self.hosts[node].process.as_mut().and_then(Process::gossip_mut);
+        let gossip = self.hosts[node].process.as_mut().and_then(SimProcess::gossip_mut);
         let asked = gossip.expect("gossip runs there alone").ask_keys(change, now).expect("it has keys");
         self.drain(node);
         let answered = |world: &Self| {

@@ -8,16 +8,17 @@ use chronik_agent::{
     node::NodeId,
 };
 
-use super::{Node, World, history::Change, process::Process};
+use super::{HostIndex, Simulation, history::ObservedStatusChange, process::SimProcess};
 
-impl World {
+impl Simulation {
     /// Adds the changes in the published member list of `node` to the history.
-    pub(super) fn note_changes(&mut self, node: Node) {
+    pub(super) fn record_changes(&mut self, node: HostIndex) {
         let at = self.now.duration_since(self.start);
         let host = &mut self.hosts[node];
-        if let Some(bare) = host.process.as_mut().and_then(Process::bare_mut) {
+        if let Some(bare) = host.process.as_mut().and_then(SimProcess::plain_foca_mut) {
             for (addr, status) in bare.changes.drain(..) {
-                let change = Change { at, observer: node, subject: self.by_addr[&addr], status };
+                let change =
+                    ObservedStatusChange { at, observer: node, subject: self.by_addr[&addr], status };
                 self.history.add_change(change);
                 self.history.version += 1;
             }
@@ -34,44 +35,49 @@ impl World {
         let changed = process.poll_changed(|status| self.history.keeps(status));
         for member in changed.into_iter().filter(|member| member.since == now) {
             let subject = self.by_addr[&member.addr];
-            self.history.add_change(Change { at, observer: node, subject, status: member.status });
+            self.history.add_change(ObservedStatusChange {
+                at,
+                observer: node,
+                subject,
+                status: member.status,
+            });
         }
     }
 
-    pub(crate) fn gossip(&self, node: Node) -> &Gossip {
+    pub(crate) fn gossip(&self, node: HostIndex) -> &Gossip {
         self.hosts[node].process.as_ref().unwrap().gossip()
     }
 
-    pub(crate) fn id(&self, node: Node) -> NodeId {
+    pub(crate) fn id(&self, node: HostIndex) -> NodeId {
         self.hosts[node].disk.as_ref().unwrap().founding.node_id()
     }
 
     /// Returns a node's identity as it was before any renewal.
-    pub(super) fn peer(&self, node: Node) -> Peer {
+    pub(super) fn peer(&self, node: HostIndex) -> Peer {
         let epoch = self.hosts[node].disk.as_ref().unwrap().epoch;
         Peer::new(self.id(node), self.hosts[node].addr, epoch, 0)
     }
 
-    pub(crate) fn status(&self, observer: Node, subject: Node) -> Option<MemberStatus> {
-        if let Some(bare) = self.hosts[observer].process.as_ref().and_then(Process::bare) {
+    pub(crate) fn status(&self, observer: HostIndex, subject: HostIndex) -> Option<MemberStatus> {
+        if let Some(bare) = self.hosts[observer].process.as_ref().and_then(SimProcess::plain_foca) {
             return bare.status(self.id(subject));
         }
         self.gossip(observer).status(self.id(subject))
     }
 
     /// The entry of `subject` in the list of `observer`.
-    pub(crate) fn member(&self, observer: Node, subject: Node) -> Option<Member> {
+    pub(crate) fn member(&self, observer: HostIndex, subject: HostIndex) -> Option<Member> {
         self.gossip(observer).member(self.id(subject))
     }
 
     /// True if `observer` has the metadata of `subject`.
-    fn has_name(&self, observer: Node, subject: Node) -> bool {
+    fn has_name(&self, observer: HostIndex, subject: HostIndex) -> bool {
         let metadata = self.gossip(observer).metadata(self.id(subject));
         metadata.is_some_and(|metadata| metadata.name.as_str() == self.hosts[subject].name)
     }
 
     /// True if each of `nodes` lists exactly `nodes` as alive, with their metadata.
-    pub(crate) fn all_agree(&self, nodes: &[Node]) -> bool {
+    pub(crate) fn all_agree(&self, nodes: &[HostIndex]) -> bool {
         nodes.iter().all(|observer| {
             let alive = self.gossip(*observer).statuses().filter(|status| *status == MemberStatus::Alive);
             alive.count() == nodes.len() && nodes.iter().all(|subject| self.has_name(*observer, *subject))
@@ -79,11 +85,11 @@ impl World {
     }
 
     /// True if each of `nodes` lists all of them, with their metadata, as alive or at worst suspected.
-    pub(crate) fn all_know_each_other(&self, nodes: &[Node]) -> bool {
+    pub(crate) fn all_know_each_other(&self, nodes: &[HostIndex]) -> bool {
         nodes.iter().all(|observer| self.knows_all(*observer, nodes))
     }
 
-    fn knows_all(&self, observer: Node, nodes: &[Node]) -> bool {
+    fn knows_all(&self, observer: HostIndex, nodes: &[HostIndex]) -> bool {
         let gossip = self.gossip(observer);
         gossip.statuses().count() >= nodes.len()
             && nodes.iter().all(|subject| {
@@ -93,14 +99,19 @@ impl World {
     }
 
     /// True if each of `observers` gives `subject` this status.
-    pub(crate) fn all_say(&self, observers: &[Node], subject: Node, status: MemberStatus) -> bool {
+    pub(crate) fn all_report_status(
+        &self,
+        observers: &[HostIndex],
+        subject: HostIndex,
+        status: MemberStatus,
+    ) -> bool {
         observers.iter().all(|observer| self.status(*observer, subject) == Some(status))
     }
 }
 
-/// Returns [`World::all_know_each_other`] as a condition for repeated checks. Each check resumes at the node where the
+/// Returns [`Simulation::all_know_each_other`] as a condition for repeated checks. Each check resumes at the node where the
 /// last one stopped, and succeeds only if all nodes pass in one go.
-pub(crate) fn come_to_know_each_other(nodes: &[Node]) -> impl Fn(&World) -> bool {
+pub(crate) fn come_to_know_each_other(nodes: &[HostIndex]) -> impl Fn(&Simulation) -> bool {
     let doubtful = Cell::new(0);
     move |world| {
         let from_here = nodes[doubtful.get()..].iter();

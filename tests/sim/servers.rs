@@ -5,8 +5,8 @@ use std::{net::SocketAddr, num::NonZeroU16, time::Duration};
 
 use chronik_agent::{
     bootstrap::{
-        self, Admission, BallotTiming, ClusterId, Decision, Entry, EstablishedReport, NodeRecord, Reason,
-        SeedGate, ServerReport, Terms, VoterRef, Words,
+        self, BallotTiming, BootstrapPolicy, ClusterId, Decision, DirectiveScope, EstablishedReport,
+        FounderExpectation, NodeRecord, Reason, SeedGate, ServerJoinMethod, ServerReport, VoterRef,
     },
     gossip::Gossip,
     machine::Machine,
@@ -15,30 +15,30 @@ use chronik_agent::{
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-use super::{Node, World, network::Happening, process::Process};
+use super::{HostIndex, Simulation, network::SimEvent, process::SimProcess};
 
 /// Interval of a server's heartbeats.
-const HEARTBEAT: Duration = Duration::from_secs(2);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// An agent's bootstrap settings.
 #[derive(Clone)]
-pub(crate) struct Plan {
+pub(crate) struct SimBootstrapSettings {
     pub(crate) expect: Option<NonZeroU16>,
     pub(crate) seed_gate: SeedGate,
-    pub(crate) admission: Admission,
+    pub(crate) admission: BootstrapPolicy,
     /// Ballot timeouts, as set by `--profile`.
     pub(crate) timing: BallotTiming,
     /// `--tag zone=…`.
     pub(crate) zone: Option<&'static str>,
 }
 
-impl Plan {
+impl SimBootstrapSettings {
     /// Returns settings with only `--bootstrap-expect`.
     pub(crate) fn expect(expect: u16) -> Self {
         Self {
             expect: NonZeroU16::new(expect),
             seed_gate: SeedGate::Patient,
-            admission: Admission::Found,
+            admission: BootstrapPolicy::Found,
             timing: BallotTiming::LAN,
             zone: Some("a"),
         }
@@ -47,16 +47,16 @@ impl Plan {
 
 /// Disk fault settings.
 #[derive(Default)]
-pub(crate) struct Disk {
+pub(crate) struct SimDiskFaults {
     /// Writes per thousand that crash before they are durable. The same number crash just after.
     pub(crate) crashes: u32,
     /// Injected bug: the agent sends before it persists, and crashes in between.
-    pub(crate) lies: bool,
+    pub(crate) sends_before_persist: bool,
     /// Injected bug: a wiped disk keeps the node id.
     pub(crate) keeps_id: bool,
 }
 
-impl Disk {
+impl SimDiskFaults {
     /// The usual share of writes that end in a crash: 2 % before, 2 % after.
     pub(crate) fn failing() -> Self {
         Self { crashes: 20, ..Self::default() }
@@ -64,14 +64,14 @@ impl Disk {
 }
 
 /// A server that sends heartbeats to its agent.
-pub(crate) struct Server {
+pub(crate) struct SimServer {
     /// Part of the server's id. Increases when it loses its data, because it is then a different server.
     number: u32,
     /// The cluster that the server's data belongs to.
     cluster: Option<ClusterId>,
 }
 
-impl Server {
+impl SimServer {
     /// Turns the server into a new one with no data.
     pub(super) fn lose_data(&mut self) {
         self.number += 1;
@@ -79,26 +79,26 @@ impl Server {
     }
 }
 
-impl World {
+impl Simulation {
     /// Adds a host with the full state machine, without starting it.
-    pub(crate) fn add_server(&mut self, plan: Plan, seeds: Vec<SocketAddr>) -> Node {
+    pub(crate) fn add_server(&mut self, plan: SimBootstrapSettings, seeds: Vec<SocketAddr>) -> HostIndex {
         let node = self.add_host("chronik", seeds);
-        self.hosts[node].plan = Some(plan);
+        self.hosts[node].bootstrap_settings = Some(plan);
         node
     }
 
     /// Adds `count` hosts with the full state machine, each with all of them as seeds, without starting them.
-    pub(crate) fn add_servers(&mut self, count: usize, expect: u16) -> Vec<Node> {
+    pub(crate) fn add_servers(&mut self, count: usize, expect: u16) -> Vec<HostIndex> {
         let first = self.hosts.len();
         let seeds: Vec<_> = (first..first + count).map(Self::addr_of).collect();
-        (0..count).map(|_| self.add_server(Plan::expect(expect), seeds.clone())).collect()
+        (0..count).map(|_| self.add_server(SimBootstrapSettings::expect(expect), seeds.clone())).collect()
     }
 
     /// Starts new servers, and waits until they have bootstrapped a cluster and settled.
-    pub(crate) fn found(&mut self, nodes: &[Node], limit: Duration) {
+    pub(crate) fn bootstrap(&mut self, nodes: &[HostIndex], limit: Duration) {
         self.start_all(nodes);
         let founded = self.run_until(limit, |world| {
-            let decided = |node: &Node| !matches!(world.decision(*node), Decision::Wait { .. });
+            let decided = |node: &HostIndex| !matches!(world.decision(*node), Decision::Wait { .. });
             nodes.iter().all(decided) && world.all_agree(nodes)
         });
         assert!(founded.is_some(), "not founded\n{}", self.describe());
@@ -106,22 +106,22 @@ impl World {
     }
 
     /// Attaches a local server that sends heartbeats to an agent that is not yet running.
-    pub(crate) fn attach_server(&mut self, node: Node) {
-        self.hosts[node].server = Some(Server { number: 1, cluster: None });
+    pub(crate) fn attach_server(&mut self, node: HostIndex) {
+        self.hosts[node].server = Some(SimServer { number: 1, cluster: None });
     }
 
     /// Destroys the local server's data. The agent keeps its state.
-    pub(crate) fn lose_server_data(&mut self, node: Node) {
+    pub(crate) fn lose_server_data(&mut self, node: HostIndex) {
         self.hosts[node].server.as_mut().unwrap().lose_data();
     }
 
     /// Destroys only the agent's saved state.
-    pub(crate) fn forget_record(&mut self, node: Node) {
+    pub(crate) fn lose_agent_state(&mut self, node: HostIndex) {
         self.hosts[node].disk = None;
     }
 
     /// Reports to the agent that its state cannot be written to disk.
-    pub(crate) fn fail_disk(&mut self, node: Node) {
+    pub(crate) fn fail_disk(&mut self, node: HostIndex) {
         let now = self.now;
         self.machine_mut(node)
             .unwrap()
@@ -130,12 +130,16 @@ impl World {
     }
 
     /// Changes the flags of a host for its next start.
-    pub(crate) fn change_plan(&mut self, node: Node, change: impl FnOnce(&mut Plan)) {
-        change(self.hosts[node].plan.as_mut().unwrap());
+    pub(crate) fn change_settings(
+        &mut self,
+        node: HostIndex,
+        change: impl FnOnce(&mut SimBootstrapSettings),
+    ) {
+        change(self.hosts[node].bootstrap_settings.as_mut().unwrap());
     }
 
     /// Sets the addresses that the provider lists for this host from now on.
-    pub(crate) fn set_seeds(&mut self, node: Node, seeds: Vec<SocketAddr>) {
+    pub(crate) fn set_seeds(&mut self, node: HostIndex, seeds: Vec<SocketAddr>) {
         let now = self.now;
         self.hosts[node].seeds.clone_from(&seeds);
         if let Some(machine) = self.machine_mut(node) {
@@ -145,33 +149,34 @@ impl World {
     }
 
     /// Sets a host's wall clock, for its next start.
-    pub(crate) fn set_skew(&mut self, node: Node, ms: i64) {
+    pub(crate) fn set_skew(&mut self, node: HostIndex, ms: i64) {
         self.hosts[node].skew_ms = ms;
     }
 
     /// Replaces a crashed host with a new one that has an empty disk.
-    pub(crate) fn replace(&mut self, node: Node) {
+    pub(crate) fn replace(&mut self, node: HostIndex) {
         let key = self.hosts[node].disk.as_ref().unwrap().founding.key.clone();
         self.wipe(node);
         if self.disk.keeps_id {
-            let founding = bootstrap::FoundingRecord::blank(key);
-            self.hosts[node].disk = Some(NodeRecord { epoch: chronik_agent::node::Epoch(0), founding });
+            let record = bootstrap::BootstrapRecord::blank(key);
+            self.hosts[node].disk =
+                Some(NodeRecord { epoch: chronik_agent::node::Epoch(0), founding: record });
         }
     }
 
-    pub(crate) fn runs(&self, node: Node) -> bool {
+    pub(crate) fn is_running(&self, node: HostIndex) -> bool {
         self.hosts[node].process.is_some()
     }
 
-    pub(crate) fn is_paused(&self, node: Node) -> bool {
+    pub(crate) fn is_paused(&self, node: HostIndex) -> bool {
         self.hosts[node].paused.is_some()
     }
 
-    pub(crate) fn never_ran(&self, node: Node) -> bool {
+    pub(crate) fn never_ran(&self, node: HostIndex) -> bool {
         self.hosts[node].disk.is_none()
     }
 
-    pub(crate) fn has_server(&self, node: Node) -> bool {
+    pub(crate) fn has_server(&self, node: HostIndex) -> bool {
         self.hosts[node].server.is_some()
     }
 
@@ -180,35 +185,35 @@ impl World {
         self.now.duration_since(self.start)
     }
 
-    pub(crate) fn record(&self, node: Node) -> &NodeRecord {
+    pub(crate) fn record(&self, node: HostIndex) -> &NodeRecord {
         self.hosts[node].disk.as_ref().unwrap()
     }
 
-    pub(crate) fn machine(&self, node: Node) -> &Machine {
-        self.hosts[node].process.as_ref().and_then(Process::machine).unwrap()
+    pub(crate) fn machine(&self, node: HostIndex) -> &Machine {
+        self.hosts[node].process.as_ref().and_then(SimProcess::machine).unwrap()
     }
 
-    fn machine_mut(&mut self, node: Node) -> Option<&mut Machine> {
-        self.hosts[node].process.as_mut().and_then(Process::machine_mut)
+    fn machine_mut(&mut self, node: HostIndex) -> Option<&mut Machine> {
+        self.hosts[node].process.as_mut().and_then(SimProcess::machine_mut)
     }
 
     /// Gives an agent the zone that a provider reports for it.
-    pub(crate) fn tell_zone(&mut self, node: Node, zone: &str) {
+    pub(crate) fn set_provider_zone(&mut self, node: HostIndex, zone: &str) {
         let now = self.now;
         self.machine_mut(node).unwrap().note_zone(zone, now);
     }
 
-    pub(crate) fn decision(&self, node: Node) -> &Decision {
+    pub(crate) fn decision(&self, node: HostIndex) -> &Decision {
         &self.machine(node).founding().decision
     }
 
-    pub(crate) fn quorum(&self, node: Node) -> &Quorum {
+    pub(crate) fn quorum(&self, node: HostIndex) -> &Quorum {
         self.machine(node).quorum()
     }
 
     /// Returns the name of the node's decision, or `down` if its agent is not running.
-    pub(crate) fn word(&self, node: Node) -> &'static str {
-        if !self.runs(node) {
+    pub(crate) fn decision_name(&self, node: HostIndex) -> &'static str {
+        if !self.is_running(node) {
             return "down";
         }
         match self.decision(node) {
@@ -221,7 +226,7 @@ impl World {
     }
 
     /// The reasons to wait.
-    pub(crate) fn reasons(&self, node: Node) -> &[Reason] {
+    pub(crate) fn reasons(&self, node: HostIndex) -> &[Reason] {
         match self.decision(node) {
             Decision::Wait { reasons } => reasons,
             Decision::Bootstrap(_) | Decision::Resume(_) | Decision::Join(_) | Decision::Conflict(_) => &[],
@@ -229,41 +234,42 @@ impl World {
     }
 
     /// True if the rollback guard holds this server back, and no majority of the voters' agents is running.
-    pub(crate) fn lacks_majority(&self, node: Node) -> bool {
+    pub(crate) fn lacks_majority(&self, node: HostIndex) -> bool {
         let Some(cluster) = &self.machine(node).founding().cluster else { return false };
-        let running = (0..self.hosts.len())
-            .filter(|other| self.runs(*other) && cluster.has_voter(self.record(*other).founding.node_id()));
+        let running = (0..self.hosts.len()).filter(|other| {
+            self.is_running(*other) && cluster.has_voter(self.record(*other).founding.node_id())
+        });
         super::judge::is_guarded(self.reasons(node)) && 2 * running.count() <= cluster.voters.len()
     }
 
     /// The codes of the reasons to wait.
-    pub(crate) fn codes(&self, node: Node) -> Vec<&'static str> {
+    pub(crate) fn reason_codes(&self, node: HostIndex) -> Vec<&'static str> {
         self.reasons(node).iter().map(Reason::code).collect()
     }
 
     /// Describes each host in one line, for failure messages.
     pub(crate) fn describe(&self) -> String {
-        let line = |node: Node| {
+        let line = |node: HostIndex| {
             let host = &self.hosts[node];
-            let why = if self.runs(node) { self.codes(node).join(",") } else { String::new() };
+            let why = if self.is_running(node) { self.reason_codes(node).join(",") } else { String::new() };
             format!(
                 "  {} {} {} {why}",
                 host.name,
-                self.word(node),
+                self.decision_name(node),
                 if host.paused.is_some() { "paused" } else { "" }
             )
         };
         (0..self.hosts.len())
-            .filter(|node| self.hosts[*node].plan.is_some())
+            .filter(|node| self.hosts[*node].bootstrap_settings.is_some())
             .map(line)
             .collect::<Vec<_>>()
             .join("\n")
     }
 
-    pub(super) fn start_machine(&mut self, node: Node, gossip: Gossip, record: NodeRecord) {
+    pub(super) fn start_machine(&mut self, node: HostIndex, gossip: Gossip, record: NodeRecord) {
         let rng = StdRng::seed_from_u64(self.rng.random());
         let host = &mut self.hosts[node];
-        let plan = host.plan.clone().unwrap();
+        let plan = host.bootstrap_settings.clone().unwrap();
         let config = bootstrap::Config {
             cluster_name: host.cluster.clone(),
             role: Role::Server,
@@ -271,25 +277,25 @@ impl World {
             addr: host.addr,
             endpoints: gossip.own_metadata().endpoints.clone(),
             zone: plan.zone.map(str::to_owned),
-            terms: plan.expect.map(Terms::Count),
+            terms: plan.expect.map(FounderExpectation::Count),
             admission: plan.admission,
-            entry: Entry::Free,
+            entry: ServerJoinMethod::Free,
             seed_gate: plan.seed_gate,
-            words: Words::Here,
+            words: DirectiveScope::Here,
             timing: plan.timing,
         };
         let mut machine = Machine::new(gossip, config, record, rng, self.now);
         machine.set_seeds(host.seeds.iter().copied(), self.now);
-        host.process = Some(Process::Whole(Box::new(machine)));
+        host.process = Some(SimProcess::Machine(Box::new(machine)));
         let life = host.boot;
         if host.server.is_some() {
             let after = self.rng.random_range(10..500);
-            self.push(self.now + Duration::from_millis(after), Happening::Heartbeat(node, life));
+            self.push(self.now + Duration::from_millis(after), SimEvent::Heartbeat(node, life));
         }
     }
 
     /// Writes what must be durable before anything is sent. Returns false if the host crashed in the middle.
-    pub(super) fn save(&mut self, node: Node) -> bool {
+    pub(super) fn save(&mut self, node: HostIndex) -> bool {
         let now = self.now;
         let Some(machine) = self.machine_mut(node) else {
             return true;
@@ -298,13 +304,13 @@ impl World {
         while let Some(save) = self.machine_mut(node).and_then(Machine::poll_save) {
             let crashes = |world: &mut Self| world.rng.random_ratio(world.disk.crashes, 1_000);
             let lost = crashes(self);
-            if lost && !self.disk.lies {
+            if lost && !self.disk.sends_before_persist {
                 return false;
             }
-            self.hosts[node].doomed |= lost;
-            if !self.hosts[node].doomed {
+            self.hosts[node].crash_after_turn |= lost;
+            if !self.hosts[node].crash_after_turn {
                 let before = self.hosts[node].disk.replace(save.record()).unwrap();
-                self.judge.check_record(&before, &save.record());
+                self.invariants.check_record(&before, &save.record());
                 if crashes(self) {
                     return false;
                 }
@@ -314,11 +320,11 @@ impl World {
         true
     }
 
-    pub(super) fn note_decision(&mut self, node: Node) {
+    pub(super) fn check_decision(&mut self, node: HostIndex) {
         let id = self.hosts[node].disk.as_ref().map(|disk| disk.founding.node_id());
-        if let (Some(Process::Whole(machine)), Some(id)) = (&self.hosts[node].process, id) {
+        if let (Some(SimProcess::Machine(machine)), Some(id)) = (&self.hosts[node].process, id) {
             let index = machine.founding().index + machine.quorum().index;
-            self.judge.check_decision(id, machine.founding());
+            self.invariants.check_decision(id, machine.founding());
             let seen = &mut self.hosts[node].decided_index;
             self.history.version += u64::from(*seen != index);
             *seen = index;
@@ -326,10 +332,10 @@ impl World {
     }
 
     /// Sends the server's heartbeat, and carries out the decision that it reads.
-    pub(super) fn send_heartbeat(&mut self, node: Node, life: u32) {
+    pub(super) fn send_heartbeat(&mut self, node: HostIndex, life: u32) {
         let now = self.now;
         let host = &mut self.hosts[node];
-        let (Some(Process::Whole(machine)), Some(server)) = (&mut host.process, &mut host.server) else {
+        let (Some(SimProcess::Machine(machine)), Some(server)) = (&mut host.process, &mut host.server) else {
             return;
         };
         if host.boot != life {
@@ -347,7 +353,7 @@ impl World {
         machine.server_asks(Some(&server_id), now);
         self.drain(node);
         let host = &mut self.hosts[node];
-        let (Some(Process::Whole(machine)), Some(server)) = (&mut host.process, &mut host.server) else {
+        let (Some(SimProcess::Machine(machine)), Some(server)) = (&mut host.process, &mut host.server) else {
             return;
         };
         match machine.founding().decision.clone() {
@@ -368,10 +374,10 @@ impl World {
             Decision::Resume(group) | Decision::Join(group) => server.cluster = Some(group.cluster_id),
             Decision::Wait { .. } | Decision::Conflict(_) => {}
         }
-        self.retry_heartbeat(Happening::Heartbeat(node, life));
+        self.retry_heartbeat(SimEvent::Heartbeat(node, life));
     }
 
-    pub(super) fn retry_heartbeat(&mut self, heartbeat: Happening) {
-        self.push(self.now + HEARTBEAT, heartbeat);
+    pub(super) fn retry_heartbeat(&mut self, heartbeat: SimEvent) {
+        self.push(self.now + HEARTBEAT_INTERVAL, heartbeat);
     }
 }

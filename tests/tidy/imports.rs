@@ -5,20 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{TEST_ATTRIBUTES, code, without_tests};
 
 /// The file of each module, by the module's path from the root of the crate, which itself is empty.
-type Modules<'a> = BTreeMap<String, &'a str>;
+type ModuleFiles<'a> = BTreeMap<String, &'a str>;
 
 /// The folder whose modules the root of the agent re-exports.
 const RE_EXPORTED: &str = "host";
 
 /// The files that each file imports from.
-type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
+type ImportGraph<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 /// Returns the import cycles among the files under `folder`, which contains the crate's `lib.rs`, each as the imports
 /// that form it.
 ///
 /// A `mod child;` declaration is not an import, but a child's use of its parent's names is, and vice versa. Tests are
 /// ignored if `files` excludes test modules.
-pub(super) fn circles(folder: &str, files: &[(String, String)]) -> Vec<String> {
+pub(super) fn find_cycles(folder: &str, files: &[(String, String)]) -> Vec<String> {
     let below = |path: &str, folder: &str| path.starts_with(&format!("{folder}/"));
     let files: Vec<_> = files.iter().filter(|(path, _)| below(path, folder)).collect();
     // A directory with its own `lib.rs` is a different crate.
@@ -27,7 +27,7 @@ pub(super) fn circles(folder: &str, files: &[(String, String)]) -> Vec<String> {
     let files: Vec<_> =
         files.into_iter().filter(|(path, _)| !others.iter().any(|other| below(path, other))).collect();
     let modules = files.iter().map(|(path, _)| (module(folder, path), path.as_str())).collect();
-    let imports: Imports<'_> = files
+    let imports: ImportGraph<'_> = files
         .iter()
         .map(|(path, text)| (path.as_str(), imported(&module(folder, path), text, &modules)))
         .collect();
@@ -37,7 +37,7 @@ pub(super) fn circles(folder: &str, files: &[(String, String)]) -> Vec<String> {
     };
     let found: BTreeSet<_> =
         imports.keys().map(|file| circle(file)).filter(|found| !found.is_empty()).collect();
-    found.iter().map(|circle| shown(circle, &imports)).collect()
+    found.iter().map(|circle| describe_cycle(circle, &imports)).collect()
 }
 
 fn module(folder: &str, path: &str) -> String {
@@ -54,7 +54,7 @@ fn child(parent: &str, name: &str) -> String {
 }
 
 /// Returns the other files that a module imports from.
-fn imported<'a>(here: &str, text: &str, modules: &Modules<'a>) -> BTreeSet<&'a str> {
+fn imported<'a>(here: &str, text: &str, modules: &ModuleFiles<'a>) -> BTreeSet<&'a str> {
     let code = without_test_imports(&code(without_tests(text)));
     let paths = paths(&tokens(&code));
     let mut names = BTreeMap::new();
@@ -78,7 +78,7 @@ fn imported<'a>(here: &str, text: &str, modules: &Modules<'a>) -> BTreeSet<&'a s
 fn resolve<'p>(
     path: &'p [&'p str],
     here: &str,
-    modules: &Modules<'_>,
+    modules: &ModuleFiles<'_>,
     names: &BTreeMap<String, String>,
 ) -> Option<(String, &'p [&'p str])> {
     let (first, mut rest) = path.split_first()?;
@@ -188,7 +188,7 @@ fn is_name(token: &str) -> bool {
     token.starts_with(|c: char| c.is_alphabetic() || c == '_')
 }
 
-fn reachable<'a>(from: &'a str, imports: &Imports<'a>) -> BTreeSet<&'a str> {
+fn reachable<'a>(from: &'a str, imports: &ImportGraph<'a>) -> BTreeSet<&'a str> {
     let mut found = BTreeSet::new();
     let mut waiting = vec![from];
     while let Some(file) = waiting.pop() {
@@ -197,7 +197,7 @@ fn reachable<'a>(from: &'a str, imports: &Imports<'a>) -> BTreeSet<&'a str> {
     found
 }
 
-fn shown(circle: &BTreeSet<&str>, imports: &Imports<'_>) -> String {
+fn describe_cycle(circle: &BTreeSet<&str>, imports: &ImportGraph<'_>) -> String {
     let inside = circle.iter().map(|file| {
         let others: Vec<_> = imports[file].intersection(circle).copied().collect();
         format!("{file} imports {}", others.join(", "))
@@ -206,7 +206,7 @@ fn shown(circle: &BTreeSet<&str>, imports: &Imports<'_>) -> String {
 }
 
 #[test]
-fn files_that_import_each_other_are_a_circle() {
+fn detects_mutual_imports() {
     let both = "x/a.rs imports x/b.rs; x/b.rs imports x/a.rs";
     for (a, b) in [
         ("use crate::b::B;", "use crate::a::A;"),
@@ -214,30 +214,30 @@ fn files_that_import_each_other_are_a_circle() {
         ("use super::b;", "pub(super) use super::{super::x, a::*};"),
         ("fn f() { crate::b::f::<u8>() }", "use crate::c; fn f() { g(self::super::a::f); }"),
     ] {
-        assert_eq!(circles_of(&[("a.rs", a), ("b.rs", b), ("c.rs", ""), ("lib.rs", "mod a;")]), [both]);
+        assert_eq!(cycles_of(&[("a.rs", a), ("b.rs", b), ("c.rs", ""), ("lib.rs", "mod a;")]), [both]);
     }
     let three = [("a.rs", "use crate::b::B;"), ("b.rs", "use crate::c::C;"), ("c.rs", "use crate::a::A;")];
-    assert_eq!(circles_of(&three), ["x/a.rs imports x/b.rs; x/b.rs imports x/c.rs; x/c.rs imports x/a.rs"]);
+    assert_eq!(cycles_of(&three), ["x/a.rs imports x/b.rs; x/b.rs imports x/c.rs; x/c.rs imports x/a.rs"]);
 }
 
 #[test]
-fn a_parent_and_its_child_are_a_circle_if_each_uses_names_of_the_other() {
+fn detects_cycle_between_parent_and_child_modules() {
     let lib = ("lib.rs", "mod a; mod d;");
     let both = ["x/a.rs imports x/a/c.rs; x/a/c.rs imports x/a.rs"];
-    assert_eq!(circles_of(&[lib, ("a.rs", "mod c; use c::C;"), ("a/c.rs", "use super::A;")]), both);
-    assert_eq!(circles_of(&[lib, ("a.rs", "fn f() { c::f() }"), ("a/c.rs", "type T = super::A;")]), both);
-    assert_eq!(circles_of(&[lib, ("a.rs", "mod c;"), ("a/c.rs", "use super::A;")]), [""; 0]);
-    assert_eq!(circles_of(&[lib, ("a.rs", "use c::C;"), ("a/c.rs", "use super::$sibling::B;")]), [""; 0]);
+    assert_eq!(cycles_of(&[lib, ("a.rs", "mod c; use c::C;"), ("a/c.rs", "use super::A;")]), both);
+    assert_eq!(cycles_of(&[lib, ("a.rs", "fn f() { c::f() }"), ("a/c.rs", "type T = super::A;")]), both);
+    assert_eq!(cycles_of(&[lib, ("a.rs", "mod c;"), ("a/c.rs", "use super::A;")]), [""; 0]);
+    assert_eq!(cycles_of(&[lib, ("a.rs", "use c::C;"), ("a/c.rs", "use super::$sibling::B;")]), [""; 0]);
     assert_eq!(
-        circles_of(&[lib, ("a.rs", "use c::C;"), ("a/c.rs", "use super::d;"), ("a/d.rs", "")]),
+        cycles_of(&[lib, ("a.rs", "use c::C;"), ("a/c.rs", "use super::d;"), ("a/d.rs", "")]),
         [""; 0]
     );
     let by_name = [("a.rs", "use crate::d; fn f() { d::e::f() }"), ("d.rs", ""), ("d/e.rs", "use crate::a;")];
-    assert_eq!(circles_of(&by_name), ["x/a.rs imports x/d/e.rs; x/d/e.rs imports x/a.rs"]);
+    assert_eq!(cycles_of(&by_name), ["x/a.rs imports x/d/e.rs; x/d/e.rs imports x/a.rs"]);
 }
 
 #[test]
-fn tests_comments_and_other_crates_are_no_imports() {
+fn ignores_tests_comments_and_other_crates() {
     let other = ("b.rs", "use crate::a::A;");
     for text in [
         "// use crate::b::B;",
@@ -246,12 +246,12 @@ fn tests_comments_and_other_crates_are_no_imports() {
         "#[cfg(test)]\nuse crate::b::B;",
         "\n#[cfg(test)]\nmod tests {\nuse crate::b::B;\n}",
     ] {
-        assert_eq!(circles_of(&[("a.rs", text), other]), [""; 0], "{text}");
+        assert_eq!(cycles_of(&[("a.rs", text), other]), [""; 0], "{text}");
     }
 }
 
 /// Returns the import cycles of a crate with the given files.
-fn circles_of(files: &[(&str, &str)]) -> Vec<String> {
+fn cycles_of(files: &[(&str, &str)]) -> Vec<String> {
     let files: Vec<_> = files.iter().map(|(path, text)| (format!("x/{path}"), (*text).to_owned())).collect();
-    circles("x", &files)
+    find_cycles("x", &files)
 }

@@ -12,7 +12,7 @@ pub(super) fn parse(page: &str) -> Vec<Vec<&str>> {
 }
 
 /// Finds imports from the same layer, a higher layer, or a module in no layer. A file belongs to the module of its folder.
-pub(super) fn upward(layers: &[Vec<&str>], files: &[(String, String)]) -> Vec<String> {
+pub(super) fn find_layer_violations(layers: &[Vec<&str>], files: &[(String, String)]) -> Vec<String> {
     let layer = |module: &str| layers.iter().position(|layer| layer.contains(&module));
     let mut found = Vec::new();
     for (path, text) in files {
@@ -70,7 +70,7 @@ fn imported(text: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn an_import_that_points_up_or_sideways_is_found() {
+fn detects_upward_and_same_layer_imports() {
     let page = "## Layers\nx\n```text\na b\n-- core --\nc\n```\n";
     let layers = parse(page);
     assert_eq!(layers, [vec!["a", "b"], vec!["c"]]);
@@ -82,7 +82,7 @@ fn an_import_that_points_up_or_sideways_is_found() {
         file("src/d.rs", ""),
     ];
     assert_eq!(
-        upward(&layers, &files),
+        find_layer_violations(&layers, &files),
         [
             "src/host/b/x.rs imports a, which is not below b",
             "src/core/c.rs imports b, which is not below c",

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{code, without_tests};
 
-/// The files in which each type has inherent implementations, if they are more than `most`.
+/// The files in which each type has inherent implementations, if they are more than `max`.
 ///
 /// Types of one name in different files are told apart by the file that declares them: an implementation in a file that
 /// declares no such type belongs to the one of that name nearest above it.
-pub(super) fn spread(files: &[(String, String)], most: usize) -> Vec<String> {
+pub(super) fn find_spread_types(files: &[(String, String)], max: usize) -> Vec<String> {
     let declared: BTreeSet<_> = files
         .iter()
         .flat_map(|(path, text)| declarations(text).into_iter().map(|it| (path.as_str(), it.name)))
@@ -16,12 +16,12 @@ pub(super) fn spread(files: &[(String, String)], most: usize) -> Vec<String> {
     let mut found: BTreeMap<(String, String), BTreeSet<&str>> = BTreeMap::new();
     for (path, text) in files {
         for name in implementations(text) {
-            let home = home(path, &name, &declared);
+            let home = declaring_file(path, &name, &declared);
             found.entry((home, name)).or_default().insert(path);
         }
     }
     let is_spread = |((home, name), paths): ((String, String), BTreeSet<&str>)| {
-        (paths.len() > most).then(|| format!("{name} of {home} is implemented in {}", join(&paths)))
+        (paths.len() > max).then(|| format!("{name} of {home} is implemented in {}", join(&paths)))
     };
     found.into_iter().filter_map(is_spread).collect()
 }
@@ -31,7 +31,7 @@ fn join(paths: &BTreeSet<&str>) -> String {
 }
 
 /// Returns the file that declares the type that an `impl` in `path` refers to: that file, or its nearest ancestor.
-fn home(path: &str, name: &str, declared: &BTreeSet<(&str, String)>) -> String {
+fn declaring_file(path: &str, name: &str, declared: &BTreeSet<(&str, String)>) -> String {
     let mut at = path.to_owned();
     loop {
         if declared.contains(&(at.as_str(), name.to_owned())) {
@@ -42,16 +42,16 @@ fn home(path: &str, name: &str, declared: &BTreeSet<(&str, String)>) -> String {
     }
 }
 
-/// The structs with more than `most` fields.
-pub(super) fn large(files: &[(String, String)], most: usize, exceptions: &[&str]) -> Vec<String> {
+/// The structs with more than `max` fields.
+pub(super) fn find_large_structs(files: &[(String, String)], max: usize, exceptions: &[&str]) -> Vec<String> {
     let all = files.iter().flat_map(|(path, text)| declarations(text).into_iter().map(move |it| (path, it)));
-    all.filter(|(_, it)| it.fields.len() > most && !exceptions.contains(&it.name.as_str()))
+    all.filter(|(_, it)| it.fields.len() > max && !exceptions.contains(&it.name.as_str()))
         .map(|(path, it)| format!("{path}: {} has {} fields", it.name, it.fields.len()))
         .collect()
 }
 
 /// The fields of `owners`, each given by file and name, that are visible outside of their file.
-pub(super) fn reachable(files: &[(String, String)], owners: &[(&str, &str)]) -> Vec<String> {
+pub(super) fn find_exposed_fields(files: &[(String, String)], owners: &[(&str, &str)]) -> Vec<String> {
     let mut found = Vec::new();
     for (path, name) in owners {
         let text = files.iter().find(|(file, _)| file == path).map(|(_, text)| text.as_str());
@@ -70,12 +70,12 @@ pub(super) fn reachable(files: &[(String, String)], owners: &[(&str, &str)]) -> 
 }
 
 /// A type declared in a file and, for a struct, its fields with their visibility.
-struct Declaration {
+struct TypeDeclaration {
     name: String,
     fields: Vec<String>,
 }
 
-fn declarations(text: &str) -> Vec<Declaration> {
+fn declarations(text: &str) -> Vec<TypeDeclaration> {
     let code = code(without_tests(text));
     let mut found = Vec::new();
     let mut lines = code.lines();
@@ -92,7 +92,7 @@ fn declarations(text: &str) -> Vec<Declaration> {
         let is_field =
             |line: &&str| line.starts_with("    ") && !line.starts_with("     ") && line.contains(':');
         let fields = fields.iter().filter(|line| is_field(line)).map(|line| line.trim().to_owned()).collect();
-        found.push(Declaration { name, fields });
+        found.push(TypeDeclaration { name, fields });
     }
     found
 }
@@ -123,25 +123,25 @@ mod tests {
     }
 
     #[test]
-    fn a_type_in_three_files_is_found_and_one_of_the_same_name_elsewhere_is_another() {
+    fn detects_type_spread_over_three_files_and_separates_namesakes() {
         let three = files(&[
             ("src/a.rs", "pub struct A {\n    x: u8,\n}\nimpl A {\n}\nimpl Clone for A {\n}\n"),
             ("src/a/b.rs", "impl A {\n}\n"),
             ("src/a/c.rs", "impl<'a> A<'a> {\n}\n#[cfg(test)]\nmod tests {\nimpl A {\n}\n}"),
             ("src/d.rs", "struct A;\nimpl A {\n}\n"),
         ]);
-        assert_eq!(spread(&three, 3), [""; 0]);
-        let found = spread(&three, 2);
+        assert_eq!(find_spread_types(&three, 3), [""; 0]);
+        let found = find_spread_types(&three, 2);
         assert_eq!(found, ["A of src/a.rs is implemented in src/a.rs, src/a/b.rs, src/a/c.rs"]);
     }
 
     #[test]
-    fn fields_are_counted_and_those_that_others_reach_are_found() {
+    fn counts_fields_and_detects_exposed_ones() {
         let text = "pub(super) struct A {\n    /// x: y\n    x: BTreeMap<\n        K: u8,\n    >,\n    pub(super) y: u8,\n}\n";
         let one = files(&[("src/a.rs", text)]);
-        assert_eq!(large(&one, 1, &[]), ["src/a.rs: A has 2 fields"]);
-        assert_eq!((large(&one, 2, &[]), large(&one, 1, &["A"])), (vec![], vec![]));
-        assert_eq!(reachable(&one, &[("src/a.rs", "A")]), ["src/a.rs: A: pub(super) y: u8,"]);
-        assert_eq!(reachable(&one, &[("src/a.rs", "B")]), ["src/a.rs: there is no B"]);
+        assert_eq!(find_large_structs(&one, 1, &[]), ["src/a.rs: A has 2 fields"]);
+        assert_eq!((find_large_structs(&one, 2, &[]), find_large_structs(&one, 1, &["A"])), (vec![], vec![]));
+        assert_eq!(find_exposed_fields(&one, &[("src/a.rs", "A")]), ["src/a.rs: A: pub(super) y: u8,"]);
+        assert_eq!(find_exposed_fields(&one, &[("src/a.rs", "B")]), ["src/a.rs: there is no B"]);
     }
 }

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 /// Joins the messages of an error and its causes, skipping any that the preceding message already contains.
-pub(crate) fn chain(error: &(dyn Error + 'static)) -> String {
+pub(crate) fn format_error_chain(error: &(dyn Error + 'static)) -> String {
     let mut parts: Vec<String> = Vec::new();
     for error in causes(error) {
         let text = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");

@@ -13,23 +13,23 @@ use aws_sdk_ec2::config::Credentials;
 use tokio::time::timeout;
 
 use super::{
-    causes::chain,
-    failure::Failure,
+    causes::format_error_chain,
+    failure::AwsPollError,
     process, proxy,
-    settings::{Origin, ProfileName, Role, Settings, variable},
+    settings::{ProfileCredentialSource, ProfileName, Role, Settings, env_var},
     spec::{self, AccessKeys, Service},
-    trust::Trust,
+    trust::AwsCaBundle,
 };
 use crate::{discovery::FailureKind, spec::error::SpecError};
 
 /// Timeout for one credential source. It leaves enough of a 15 s poll for the EC2 calls.
-const PLACE_TIME: Duration = Duration::from_secs(8);
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Prefix that the SDK puts before the reason why a source has no credentials. It is stripped because it adds nothing.
 const NOT_ENABLED: &str = "the credential provider was not enabled: ";
 
 /// Error codes from STS and the container credential services that indicate a configuration mistake.
-const REFUSALS: [&str; 6] = [
+const REJECTION_CODES: [&str; 6] = [
     "AccessDenied",
     "InvalidIdentityToken",
     "InvalidClientTokenId",
@@ -39,16 +39,16 @@ const REFUSALS: [&str; 6] = [
 ];
 
 /// The result from one credential source: the credentials, or the reason why it has none.
-type Said = Result<Credentials, String>;
+type CredentialLookup = Result<Credentials, String>;
 
 /// The context needed to query the credential sources.
-pub(crate) struct Places<'a> {
+pub(crate) struct CredentialSources<'a> {
     /// The settings from the environment and the AWS profile.
     pub(crate) settings: &'a Settings,
     /// The region, for STS.
     pub(crate) region: Region,
     /// The trusted CA certificates.
-    pub(crate) trust: &'a Trust,
+    pub(crate) trust: &'a AwsCaBundle,
     /// The instance metadata client.
     pub(crate) metadata: imds::Client,
     /// The AWS service that the credentials are for.
@@ -56,17 +56,20 @@ pub(crate) struct Places<'a> {
 }
 
 /// Resolves credentials from the source that the spec selects.
-pub(crate) async fn find(given: &spec::Credentials, places: &Places<'_>) -> Result<Credentials, Failure> {
+pub(crate) async fn find(
+    given: &spec::Credentials,
+    places: &CredentialSources<'_>,
+) -> Result<Credentials, AwsPollError> {
     match given {
         spec::Credentials::Keys(keys) => {
-            read(keys).map_err(|e| Failure::new(FailureKind::Rejected, &e.to_string()))
+            read(keys).map_err(|e| AwsPollError::new(FailureKind::Rejected, &e.to_string()))
         }
         // The default chain would prefer keys in the environment, even when given a profile name.
         spec::Credentials::Profile(name) => match places.profile().await? {
             Ok(credentials) => Ok(credentials),
-            Err(reason) => Err(no_profile(name, &reason)),
+            Err(reason) => Err(profile_error(name, &reason)),
         },
-        spec::Credentials::Chain => places.first().await,
+        spec::Credentials::Chain => places.first_available().await,
     }
 }
 
@@ -79,16 +82,16 @@ pub(crate) fn read(keys: &AccessKeys) -> Result<Credentials, SpecError> {
     Ok(Credentials::new(id.expose(), secret.expose(), token, None, "retry-join spec"))
 }
 
-fn no_profile(name: &str, reason: &str) -> Failure {
-    let sentence =
+fn profile_error(name: &str, reason: &str) -> AwsPollError {
+    let message =
         format!("the profile `{name}` provides no credentials: check the AWS configuration files ({reason})");
-    Failure::new(FailureKind::Rejected, &sentence)
+    AwsPollError::new(FailureKind::Rejected, &message)
 }
 
-impl Places<'_> {
+impl CredentialSources<'_> {
     /// Tries each source in the standard order, and returns the first credentials found.
-    async fn first(&self) -> Result<Credentials, Failure> {
-        let half = match environment() {
+    async fn first_available(&self) -> Result<Credentials, AwsPollError> {
+        let half = match read_env_credentials() {
             Ok(credentials) => return Ok(credentials),
             Err(half) => half,
         };
@@ -106,56 +109,56 @@ impl Places<'_> {
             .configure(&self.config())
             .imds_client(self.metadata.clone())
             .build();
-        let metadata = match ask("instance metadata", &provider).await? {
+        let metadata = match query_source("instance metadata", &provider).await? {
             Ok(credentials) => return Ok(credentials),
             Err(reason) => reason,
         };
-        Err(self.nothing(half, profile, &metadata))
+        Err(self.no_credentials_error(half, profile, &metadata))
     }
 
     /// Builds the error for when no source has credentials. It blames the source that the user apparently meant to use,
     /// or else instance metadata, which is tried last.
-    fn nothing(&self, half: Option<String>, profile: String, metadata: &str) -> Failure {
+    fn no_credentials_error(&self, half: Option<String>, profile: String, metadata: &str) -> AwsPollError {
         if let Some(half) = half {
-            return Failure::new(
+            return AwsPollError::new(
                 FailureKind::Rejected,
                 &format!("{half}, and no other source has credentials"),
             );
         }
         let reason = match &self.settings.profile {
             ProfileName::Named(_) => profile,
-            ProfileName::Default => metadata_reason(metadata),
+            ProfileName::Default => add_hop_limit_hint(metadata),
         };
         let permission = self.service.permission();
-        let sentence = format!(
+        let message = format!(
             "no credentials in the spec, the AWS_* environment, a profile, a web identity, ECS or instance metadata: give the \
              instance a role that allows {permission}"
         );
-        Failure::new(FailureKind::Rejected, &format!("{sentence} ({reason})"))
+        AwsPollError::new(FailureKind::Rejected, &format!("{message} ({reason})"))
     }
 
     /// Loads credentials from the AWS profile. The SDK does this, except for `credential_process`, whose command the
     /// SDK would leave running.
-    async fn profile(&self) -> Result<Said, Failure> {
+    async fn profile(&self) -> Result<CredentialLookup, AwsPollError> {
         let name = self.settings.profile.as_str();
         if let Err(broken) = &self.settings.profiles {
-            let sentence = format!("the AWS configuration files cannot be parsed: {broken}");
-            return Err(Failure::new(FailureKind::Rejected, &sentence));
+            let message = format!("the AWS configuration files cannot be parsed: {broken}");
+            return Err(AwsPollError::new(FailureKind::Rejected, &message));
         }
-        match self.settings.origin() {
-            Some(Origin::Process { command, profile, roles }) => {
+        match self.settings.credential_source() {
+            Some(ProfileCredentialSource::Process { command, profile, roles }) => {
                 let place = format!("the credential_process of the profile `{profile}`");
                 let printed = process::run(&command).await;
-                let printed =
-                    printed.map_err(|e| Failure::new(FailureKind::Unavailable, &format!("{place} {e}")))?;
-                self.assume(printed, &roles).await.map(Ok)
+                let printed = printed
+                    .map_err(|e| AwsPollError::new(FailureKind::Unavailable, &format!("{place} {e}")))?;
+                self.assume_roles(printed, &roles).await.map(Ok)
             }
-            Some(Origin::Login { profile }) => {
-                let sentence = format!(
+            Some(ProfileCredentialSource::Login { profile }) => {
+                let message = format!(
                     "the profile `{profile}` needs an interactive login (SSO), which is not supported: give it \
                      a role or access keys"
                 );
-                Err(Failure::new(FailureKind::Rejected, &sentence))
+                Err(AwsPollError::new(FailureKind::Rejected, &message))
             }
             None => {
                 let provider = ProfileFileCredentialsProvider::builder()
@@ -164,17 +167,24 @@ impl Places<'_> {
                     .profile_name(name)
                     .build();
                 let place = if self.settings.has_role() {
-                    format!("{}, called to assume the role of the profile `{name}`,", self.settings.sts())
+                    format!(
+                        "{}, called to assume the role of the profile `{name}`,",
+                        self.settings.describe_sts()
+                    )
                 } else {
                     format!("the profile `{name}`")
                 };
-                ask(&place, &provider).await
+                query_source(&place, &provider).await
             }
         }
     }
 
     /// Assumes each role in turn through STS, starting from `credentials`.
-    async fn assume(&self, mut credentials: Credentials, roles: &[Role]) -> Result<Credentials, Failure> {
+    async fn assume_roles(
+        &self,
+        mut credentials: Credentials,
+        roles: &[Role],
+    ) -> Result<Credentials, AwsPollError> {
         for role in roles {
             let loader =
                 aws_config::defaults(BehaviorVersion::latest()).region(self.region.clone()).no_credentials();
@@ -186,43 +196,49 @@ impl Places<'_> {
             if let Some(id) = &role.external_id {
                 provider = provider.external_id(id);
             }
-            let place = format!("{}, called to assume the role {},", self.settings.sts(), role.arn);
+            let place = format!("{}, called to assume the role {},", self.settings.describe_sts(), role.arn);
             let provider = provider.build_from_provider(credentials).await;
-            credentials = ask(&place, &provider).await?.map_err(|reason| no_profile(&role.arn, &reason))?;
+            credentials =
+                query_source(&place, &provider).await?.map_err(|reason| profile_error(&role.arn, &reason))?;
         }
         Ok(credentials)
     }
 
     /// Loads credentials for a role through a web identity token file, such as EKS gives to a service account.
-    async fn web_identity(&self) -> Result<Option<Credentials>, Failure> {
-        let Some(path) = variable("AWS_WEB_IDENTITY_TOKEN_FILE") else { return Ok(None) };
-        if variable("AWS_ROLE_ARN").is_none() {
-            let sentence = format!("AWS_WEB_IDENTITY_TOKEN_FILE={path} also needs a role: set AWS_ROLE_ARN");
-            return Err(Failure::new(FailureKind::Rejected, &sentence));
+    async fn web_identity(&self) -> Result<Option<Credentials>, AwsPollError> {
+        let Some(path) = env_var("AWS_WEB_IDENTITY_TOKEN_FILE") else { return Ok(None) };
+        if env_var("AWS_ROLE_ARN").is_none() {
+            let message = format!("AWS_WEB_IDENTITY_TOKEN_FILE={path} also needs a role: set AWS_ROLE_ARN");
+            return Err(AwsPollError::new(FailureKind::Rejected, &message));
         }
         check_file("AWS_WEB_IDENTITY_TOKEN_FILE", &path)?;
         let provider = WebIdentityTokenCredentialsProvider::builder().configure(&self.config()).build();
-        let place =
-            format!("{}, called with the token from AWS_WEB_IDENTITY_TOKEN_FILE,", self.settings.sts());
-        ask(&place, &provider).await.map(Result::ok)
+        let place = format!(
+            "{}, called with the token from AWS_WEB_IDENTITY_TOKEN_FILE,",
+            self.settings.describe_sts()
+        );
+        query_source(&place, &provider).await.map(Result::ok)
     }
 
     /// Loads the credentials of an ECS task or an EKS pod.
-    async fn container(&self) -> Result<Option<Credentials>, Failure> {
-        let relative = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI");
-        let url = match (relative, variable("AWS_CONTAINER_CREDENTIALS_FULL_URI")) {
+    async fn container(&self) -> Result<Option<Credentials>, AwsPollError> {
+        let relative = env_var("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI");
+        let url = match (relative, env_var("AWS_CONTAINER_CREDENTIALS_FULL_URI")) {
             (Some(path), _) => format!("http://169.254.170.2{path}"),
             (None, Some(url)) => url,
             (None, None) => return Ok(None),
         };
-        if let Some(path) = variable("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") {
+        if let Some(path) = env_var("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") {
             check_file("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", &path)?;
         }
         let config = self.config();
-        let config =
-            if url.starts_with("https:") { config } else { config.with_http_client(proxy::past_it()) };
+        let config = if url.starts_with("https:") {
+            config
+        } else {
+            config.with_http_client(proxy::client_without_proxy())
+        };
         let provider = EcsCredentialsProvider::builder().configure(&config).build();
-        ask(&format!("the container's credential service at {url}"), &provider).await.map(Result::ok)
+        query_source(&format!("the container's credential service at {url}"), &provider).await.map(Result::ok)
     }
 
     fn config(&self) -> ProviderConfig {
@@ -231,10 +247,10 @@ impl Places<'_> {
 }
 
 /// Reads the access key from the environment. If it is only partly set, the error names the missing variable.
-fn environment() -> Result<Credentials, Option<String>> {
-    let id = variable("AWS_ACCESS_KEY_ID");
-    let secret = variable("AWS_SECRET_ACCESS_KEY").or_else(|| variable("SECRET_ACCESS_KEY"));
-    let token = variable("AWS_SESSION_TOKEN");
+fn read_env_credentials() -> Result<Credentials, Option<String>> {
+    let id = env_var("AWS_ACCESS_KEY_ID");
+    let secret = env_var("AWS_SECRET_ACCESS_KEY").or_else(|| env_var("SECRET_ACCESS_KEY"));
+    let token = env_var("AWS_SESSION_TOKEN");
     let half = |set, missing| {
         Err(Some(format!("{set} is set, but the credentials are incomplete: set {missing} too")))
     };
@@ -253,24 +269,27 @@ fn environment() -> Result<Credentials, Option<String>> {
 
 /// Queries one credential source. Fails if the source is configured but does not supply credentials.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the SDK may add kinds of failure")]
-async fn ask(place: &str, provider: &impl ProvideCredentials) -> Result<Said, Failure> {
+async fn query_source(
+    place: &str,
+    provider: &impl ProvideCredentials,
+) -> Result<CredentialLookup, AwsPollError> {
     use FailureKind::{Rejected, Unavailable};
-    let fail = |kind, said: &str| Err(Failure::new(kind, &format!("{place} {said}")));
-    let Ok(answer) = timeout(PLACE_TIME, provider.provide_credentials()).await else {
+    let fail = |kind, message: &str| Err(AwsPollError::new(kind, &format!("{place} {message}")));
+    let Ok(answer) = timeout(SOURCE_TIMEOUT, provider.provide_credentials()).await else {
         return fail(
             Unavailable,
-            &format!("returned no credentials within {PLACE_TIME:?}: is there a route to it?"),
+            &format!("returned no credentials within {SOURCE_TIMEOUT:?}: is there a route to it?"),
         );
     };
     let error = match answer {
         Ok(credentials) => return Ok(Ok(credentials)),
         Err(error) => error,
     };
-    let text = chain(&error);
+    let text = format_error_chain(&error);
     match error {
         CredentialsError::CredentialsNotLoaded(_) => Ok(Err(text.trim_start_matches(NOT_ENABLED).to_owned())),
         CredentialsError::InvalidConfiguration(_) => fail(Rejected, &format!("is misconfigured ({text})")),
-        _ if REFUSALS.iter().any(|code| text.contains(code)) => {
+        _ if REJECTION_CODES.iter().any(|code| text.contains(code)) => {
             fail(Rejected, &format!("refused the request ({text})"))
         }
         _ => fail(Unavailable, &format!("returned no credentials ({text})")),
@@ -278,7 +297,7 @@ async fn ask(place: &str, provider: &impl ProvideCredentials) -> Result<Said, Fa
 }
 
 /// Adds a hint about the usual cause, the hop limit, to a timeout error from instance metadata.
-pub(crate) fn metadata_reason(reason: &str) -> String {
+pub(crate) fn add_hop_limit_hint(reason: &str) -> String {
     if reason.contains("timeout") || reason.contains("timed out") {
         return format!("{reason}; in a container the hop limit of instance metadata has to be 2");
     }
@@ -286,9 +305,9 @@ pub(crate) fn metadata_reason(reason: &str) -> String {
 }
 
 /// Checks that the file named by an environment variable is readable.
-fn check_file(variable: &str, path: &str) -> Result<(), Failure> {
+fn check_file(variable: &str, path: &str) -> Result<(), AwsPollError> {
     let unreadable =
-        |e| Failure::new(FailureKind::Rejected, &format!("{variable}={path} cannot be read: {e}"));
+        |e| AwsPollError::new(FailureKind::Rejected, &format!("{variable}={path} cannot be read: {e}"));
     crate::text::read_bytes(std::path::Path::new(path), crate::text::SECRET_LIMIT)
         .map(drop)
         .map_err(unreadable)

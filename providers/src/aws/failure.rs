@@ -12,7 +12,7 @@ use aws_sdk_ec2::{
     primitives::{DateTime, DateTimeFormat},
 };
 
-use super::{causes::chain, proxy, spec::Service};
+use super::{causes::format_error_chain, proxy, spec::Service};
 use crate::{discovery::FailureKind, line::one_line, masking::mask};
 
 /// Maximum message length, in characters. An access denial includes about a thousand characters of encoded text that
@@ -28,7 +28,7 @@ const BAD_CERTIFICATE: &str = "invalid peer certificate";
 
 /// Details of the connection to an AWS service, used in error messages.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Way {
+pub(crate) struct AwsEndpointInfo {
     /// URL of the service.
     pub(crate) url: String,
     /// Location of the CA bundle, to which a custom certificate would be added.
@@ -39,25 +39,25 @@ pub(crate) struct Way {
 
 /// A failed poll. The message begins with the failing component or with the problem.
 #[derive(Debug)]
-pub(crate) struct Failure {
+pub(crate) struct AwsPollError {
     /// The category of the failure, which tells the caller how to react.
     pub(crate) kind: FailureKind,
     /// A one-line description.
     pub(crate) message: String,
     /// Whether the client can be reused.
-    pub(crate) session: Session,
+    pub(crate) session: AwsSessionAction,
 }
 
 /// What to do with the AWS client, which holds the region and credentials, after a failed poll.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Session {
+pub(crate) enum AwsSessionAction {
     /// Reuse the client for the next poll.
     Keep,
     /// Create a new client on the next poll, resolving the region and credentials again.
     Renew,
 }
 
-impl Failure {
+impl AwsPollError {
     /// Creates a failure after which the client is reused.
     pub(crate) fn new(kind: FailureKind, message: &str) -> Self {
         // Mask before truncating, because a truncated credential would not be recognised.
@@ -66,29 +66,32 @@ impl Failure {
             message.truncate(end);
             message.push('…');
         }
-        Self { kind, message, session: Session::Keep }
+        Self { kind, message, session: AwsSessionAction::Keep }
     }
 
-    fn with_session(self, session: Session) -> Self {
+    fn with_session(self, session: AwsSessionAction) -> Self {
         Self { session, ..self }
     }
 
     /// Creates a failure from the SDK error of an API call.
-    pub(crate) fn of_call<E: ProvideErrorMetadata + Error + 'static>(error: &SdkError<E>, way: &Way) -> Self {
+    pub(crate) fn from_sdk_error<E: ProvideErrorMetadata + Error + 'static>(
+        error: &SdkError<E>,
+        way: &AwsEndpointInfo,
+    ) -> Self {
         use FailureKind::{Rejected, Unavailable};
-        let (text, name) = (chain(error), way.service.name());
-        let unreachable = |why: &str| match proxy::of(&way.url) {
+        let (text, name) = (format_error_chain(error), way.service.name());
+        let unreachable = |why: &str| match proxy::describe_proxy(&way.url) {
             Some(proxy) => (
                 Unavailable,
                 format!("{name} cannot be reached through {proxy}: check the proxy and NO_PROXY"),
             ),
             None => (Unavailable, format!("{name} cannot be reached: {why}")),
         };
-        let (kind, sentence) = match error {
+        let (kind, message) = match error {
             SdkError::ServiceError(service) => {
                 let raw = service.raw();
-                let skew = raw.headers().get("date").and_then(Skew::of);
-                return of_answer(
+                let skew = raw.headers().get("date").and_then(Skew::from_date_header);
+                return from_error_response(
                     service.err(),
                     (raw.status().as_u16(), error.request_id()),
                     skew,
@@ -101,11 +104,11 @@ impl Failure {
             }
             SdkError::DispatchFailure(e) if e.is_io() && text.contains(BAD_CERTIFICATE) => {
                 let bundle = &way.bundle;
-                let sentence = format!(
+                let message = format!(
                     "the certificate of {name} is not trusted: is there a CA bundle at {bundle}, or a proxy in between? \
                      Set AWS_CA_BUNDLE to use your own bundle"
                 );
-                (Unavailable, sentence)
+                (Unavailable, message)
             }
             SdkError::DispatchFailure(e) if e.is_io() => unreachable("check region and endpoint"),
             SdkError::DispatchFailure(e) if e.is_user() => {
@@ -116,37 +119,37 @@ impl Failure {
             SdkError::ConstructionFailure(_) => (Rejected, "the request cannot be made".to_owned()),
             _ => (Unavailable, format!("the request to {name} failed")),
         };
-        Self::new(kind, &format!("{sentence} ({text})"))
+        Self::new(kind, &format!("{message} ({text})"))
     }
 }
 
 /// The difference between this host's clock and AWS's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Skew {
-    by: Duration,
+    amount: Duration,
     /// True if this host's clock is behind AWS's.
     is_behind: bool,
 }
 
 impl Skew {
     /// Computes the clock skew from the `Date` header of a response.
-    fn of(date: &str) -> Option<Self> {
+    fn from_date_header(date: &str) -> Option<Self> {
         let theirs = DateTime::from_str(date, DateTimeFormat::HttpDate).ok()?;
         Some(Self::between(now(), SystemTime::try_from(theirs).ok()?))
     }
 
     fn between(ours: SystemTime, theirs: SystemTime) -> Self {
         match theirs.duration_since(ours) {
-            Ok(by) => Self { by, is_behind: true },
-            Err(e) => Self { by: e.duration(), is_behind: false },
+            Ok(by) => Self { amount: by, is_behind: true },
+            Err(e) => Self { amount: e.duration(), is_behind: false },
         }
     }
 
     /// Returns an error message if the skew is large enough for the service to reject requests.
-    fn sentence(self, service: Service) -> Option<String> {
-        let minutes = self.by.as_secs() / 60;
+    fn error_message(self, service: Service) -> Option<String> {
+        let minutes = self.amount.as_secs() / 60;
         let direction = if self.is_behind { "behind" } else { "ahead of" };
-        (self.by > MAX_SKEW).then(|| {
+        (self.amount > MAX_SKEW).then(|| {
             format!("this host's clock is {minutes} min {direction} {}'s: set it (NTP)", service.name())
         })
     }
@@ -158,49 +161,51 @@ fn now() -> SystemTime {
 }
 
 /// Creates a failure from an error response.
-fn of_answer<E: ProvideErrorMetadata + Error + 'static>(
+fn from_error_response<E: ProvideErrorMetadata + Error + 'static>(
     error: &E,
     (status, request_id): (u16, Option<&str>),
     skew: Option<Skew>,
     service: Service,
-) -> Failure {
+) -> AwsPollError {
     use FailureKind::{Rejected, Unavailable};
     let name = service.name();
     let Some(code) = error.code() else {
         let sentence =
             format!("the answer is not from {name}: is the endpoint wrong, or a proxy in between?");
-        return Failure::new(Unavailable, &format!("{sentence} (HTTP {status}: {})", chain(error)));
+        return AwsPollError::new(
+            Unavailable,
+            &format!("{sentence} (HTTP {status}: {})", format_error_chain(error)),
+        );
     };
     let message = error.message().unwrap_or("no message");
-    let (kind, session, sentence) = match kind_of(code, status, message, service) {
+    let (kind, session, sentence) = match classify_error_code(code, status, message, service) {
         // A rejection caused by clock skew rarely says so, but the response's `Date` header reveals it.
-        Meaning { kind: Rejected, session, sentence } if sentence.contains("credentials") => {
-            let clock = skew.and_then(|skew| skew.sentence(service));
+        AwsErrorClass { kind: Rejected, session, message: sentence } if sentence.contains("credentials") => {
+            let clock = skew.and_then(|skew| skew.error_message(service));
             (Rejected, session, clock.unwrap_or_else(|| sentence.into_owned()))
         }
-        Meaning { kind, session, sentence } => (kind, session, sentence.into_owned()),
+        AwsErrorClass { kind, session, message: sentence } => (kind, session, sentence.into_owned()),
     };
     let id = request_id.map(|id| format!(", request {id}")).unwrap_or_default();
     let text = format!("{sentence} ({code}: {message}, HTTP {status}{id})");
-    Failure::new(kind, &text).with_session(session)
+    AwsPollError::new(kind, &text).with_session(session)
 }
 
 /// The interpretation of an AWS error code.
-struct Meaning {
+struct AwsErrorClass {
     kind: FailureKind,
-    session: Session,
-    sentence: Cow<'static, str>,
+    session: AwsSessionAction,
+    message: Cow<'static, str>,
 }
 
-fn kind_of(code: &str, status: u16, message: &str, service: Service) -> Meaning {
+fn classify_error_code(code: &str, status: u16, message: &str, service: Service) -> AwsErrorClass {
+    use AwsSessionAction::{Keep, Renew};
     use FailureKind::{Rejected, Throttled, Unavailable};
-    use Session::{Keep, Renew};
     let is_untimely = ["Signature expired", "not yet current"].iter().any(|words| message.contains(words));
-    let (kind, session, sentence) = match code {
+    let (kind, session, text) = match code {
         "UnauthorizedOperation" | "AccessDenied" | "AccessDeniedException" => {
-            let sentence =
-                format!("not allowed: the role or user needs the permission {}", service.permission());
-            return Meaning { kind: Rejected, session: Renew, sentence: sentence.into() };
+            let text = format!("not allowed: the role or user needs the permission {}", service.permission());
+            return AwsErrorClass { kind: Rejected, session: Renew, message: text.into() };
         }
         "ExpiredToken" | "ExpiredTokenException" | "RequestExpired" => {
             (Rejected, Renew, "the credentials have expired, or this host's clock is wrong")
@@ -212,8 +217,8 @@ fn kind_of(code: &str, status: u16, message: &str, service: Service) -> Meaning 
             (Rejected, Renew, "this host's clock is wrong: set it (NTP)")
         }
         "AuthFailure" => {
-            let sentence = "the credentials are wrong: check access key, secret and session token, and this host's clock";
-            (Rejected, Renew, sentence)
+            let text = "the credentials are wrong: check access key, secret and session token, and this host's clock";
+            (Rejected, Renew, text)
         }
         "InvalidClientTokenId" | "SignatureDoesNotMatch" | "InvalidSignatureException" => {
             (Rejected, Renew, "the credentials are wrong: check access key, secret and session token")
@@ -236,10 +241,14 @@ fn kind_of(code: &str, status: u16, message: &str, service: Service) -> Meaning 
             } else {
                 (Rejected, "refused the request")
             };
-            return Meaning { kind, session: Keep, sentence: format!("{} {fault}", service.name()).into() };
+            return AwsErrorClass {
+                kind,
+                session: Keep,
+                message: format!("{} {fault}", service.name()).into(),
+            };
         }
     };
-    Meaning { kind, session, sentence: sentence.into() }
+    AwsErrorClass { kind, session, message: text.into() }
 }
 
 #[cfg(test)]
@@ -247,17 +256,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_is_wrong_by_minutes() {
+    fn reports_clock_skew_in_minutes() {
         let ours = SystemTime::UNIX_EPOCH + Duration::from_secs(10_000);
-        let sentence = |seconds: u64| {
-            Skew::between(ours, SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)).sentence(Service::Ec2)
+        let message = |seconds: u64| {
+            Skew::between(ours, SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
+                .error_message(Service::Ec2)
         };
-        assert_eq!(sentence(10_000), None);
-        assert_eq!(sentence(10_240), None);
+        assert_eq!(message(10_000), None);
+        assert_eq!(message(10_240), None);
         let behind = "this host's clock is 5 min behind EC2's: set it (NTP)";
-        assert_eq!(sentence(10_301).as_deref(), Some(behind));
+        assert_eq!(message(10_301).as_deref(), Some(behind));
         let ahead = "this host's clock is 10 min ahead of EC2's: set it (NTP)";
-        assert_eq!(sentence(9_400).as_deref(), Some(ahead));
-        assert_eq!(Skew::of("no date"), None);
+        assert_eq!(message(9_400).as_deref(), Some(ahead));
+        assert_eq!(Skew::from_date_header("no date"), None);
     }
 }

@@ -16,9 +16,9 @@ use aws_smithy_runtime_api::client::{
 };
 
 use super::{
-    failure::Way,
+    failure::AwsEndpointInfo,
     instances, region,
-    spec::{Instances, SCHEMA},
+    spec::{Ec2InstanceFilter, SCHEMA},
 };
 use crate::{
     discovery::{DiscoverError, Seeds},
@@ -52,8 +52,8 @@ impl HttpClient for Ec2 {
 
 /// Polls for instances with `data` as the responses: pages separated by zero bytes, each a status byte followed by a
 /// body. Also parses the whole input as ECS task metadata.
-pub(crate) fn ask(data: &[u8]) -> Result<Seeds, DiscoverError> {
-    drop(region::region_of_task(&String::from_utf8_lossy(data)));
+pub(crate) fn poll_with_responses(data: &[u8]) -> Result<Seeds, DiscoverError> {
+    drop(region::parse_task_region(&String::from_utf8_lossy(data)));
     let pages = data.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect();
     let ec2 = Ec2 { pages: Arc::new(pages), requests: Arc::default() };
     let config = aws_sdk_ec2::Config::builder()
@@ -66,9 +66,9 @@ pub(crate) fn ask(data: &[u8]) -> Result<Seeds, DiscoverError> {
     let client = Client::from_conf(config);
     let pairs = pairs::parse("tag.a=b addr_type=public_v6").expect("these are pairs");
     let mut keys = Keys::new(&SCHEMA, pairs).expect("the provider takes these keys");
-    let spec = Instances::read(&mut keys).expect("their values are good");
+    let spec = Ec2InstanceFilter::read(&mut keys).expect("their values are good");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     let runtime = runtime.expect("a runtime without sockets");
-    let seeds = runtime.block_on(instances::list(&client, &spec, 7946, &Way::default()));
-    super::answer(seeds)
+    let seeds = runtime.block_on(instances::list(&client, &spec, 7946, &AwsEndpointInfo::default()));
+    super::into_discover_result(seeds)
 }

@@ -11,12 +11,12 @@ use aws_sdk_ec2::{
 };
 
 use super::{
-    failure::{Failure, Way},
-    spec::{AddrType, Instances},
+    failure::{AwsEndpointInfo, AwsPollError},
+    spec::{AddrType, Ec2InstanceFilter},
 };
 use crate::{
     discovery::{FailureKind, Instance as Facts, Seeds},
-    line::short,
+    line::one_line_excerpt,
 };
 
 /// Maximum number of pages per poll. At 1000 instances per page this exceeds what an account can have, so an endpoint
@@ -28,21 +28,26 @@ const MAX_WARNINGS: usize = 16;
 
 /// The accumulated results of the pages read so far.
 #[derive(Default)]
-struct Listing {
+struct Ec2InstanceListing {
     ips: BTreeMap<IpAddr, Facts>,
     /// Number of instances.
     instances: usize,
     /// Number of instances without an address of the requested type.
-    bare: usize,
+    without_address: usize,
     /// Number of instances that lack the requested address type but have an IPv6 address.
-    bare_with_v6: usize,
+    with_only_v6: usize,
     warnings: Vec<String>,
 }
 
 /// Fetches all pages from EC2. If any page fails, the whole poll fails, because a partial list would make the caller
 /// forget the remaining seeds.
-pub(crate) async fn list(client: &Client, spec: &Instances, port: u16, way: &Way) -> Result<Seeds, Failure> {
-    let mut listing = Listing::default();
+pub(crate) async fn list(
+    client: &Client,
+    spec: &Ec2InstanceFilter,
+    port: u16,
+    way: &AwsEndpointInfo,
+) -> Result<Seeds, AwsPollError> {
+    let mut listing = Ec2InstanceListing::default();
     let mut tokens = BTreeSet::new();
     let mut token = None;
     for _ in 0..MAX_PAGES {
@@ -53,7 +58,7 @@ pub(crate) async fn list(client: &Client, spec: &Instances, port: u16, way: &Way
             .set_next_token(token.take())
             .send()
             .await
-            .map_err(|e| Failure::of_call(&e, way))?;
+            .map_err(|e| AwsPollError::from_sdk_error(&e, way))?;
         for instance in page.reservations().iter().flat_map(|reservation| reservation.instances()) {
             listing.add(instance, spec.addr_type);
         }
@@ -70,11 +75,11 @@ pub(crate) async fn list(client: &Client, spec: &Instances, port: u16, way: &Way
             _ => return Ok(listing.into_seeds(spec.addr_type, port)),
         }
     }
-    let sentence = format!("EC2 returned too many pages: stopped after {MAX_PAGES}; is the endpoint EC2?");
-    Err(Failure::new(FailureKind::Unavailable, &sentence))
+    let message = format!("EC2 returned too many pages: stopped after {MAX_PAGES}; is the endpoint EC2?");
+    Err(AwsPollError::new(FailureKind::Unavailable, &message))
 }
 
-fn filters(spec: &Instances) -> Vec<Filter> {
+fn filters(spec: &Ec2InstanceFilter) -> Vec<Filter> {
     let tags =
         spec.tags.iter().map(|(key, value)| Filter::builder().name(format!("tag:{key}")).values(value));
     let states = spec.states.iter().map(|state| state.as_str().to_owned()).collect();
@@ -82,35 +87,36 @@ fn filters(spec: &Instances) -> Vec<Filter> {
     tags.chain([states]).map(|filter| filter.build()).collect()
 }
 
-impl Listing {
+impl Ec2InstanceListing {
     fn add(&mut self, instance: &Instance, addr_type: AddrType) {
         self.instances += 1;
         let texts = addrs(instance, addr_type);
         let mut bare = true;
         for text in texts {
             match text.parse() {
-                Ok(ip) if is_wanted(ip, addr_type) => {
+                Ok(ip) if matches_addr_type(ip, addr_type) => {
                     bare = false;
-                    self.ips.insert(ip, facts(instance));
+                    self.ips.insert(ip, describe_instance(instance));
                 }
                 Ok(_) => {}
                 Err(_) if self.warnings.len() < MAX_WARNINGS => {
-                    let id = short(instance.instance_id().unwrap_or("an instance"));
-                    self.warnings.push(format!("{id} has the address `{}`, which is invalid", short(text)));
+                    let id = one_line_excerpt(instance.instance_id().unwrap_or("an instance"));
+                    self.warnings
+                        .push(format!("{id} has the address `{}`, which is invalid", one_line_excerpt(text)));
                 }
                 Err(_) => {}
             }
         }
-        self.bare += usize::from(bare);
-        self.bare_with_v6 += usize::from(bare && !addrs(instance, AddrType::PublicV6).is_empty());
+        self.without_address += usize::from(bare);
+        self.with_only_v6 += usize::from(bare && !addrs(instance, AddrType::PublicV6).is_empty());
     }
 
     fn into_seeds(mut self, addr_type: AddrType, port: u16) -> Seeds {
-        if self.bare > 0 {
-            let (bare, all, kind) = (self.bare, self.instances, addr_type.name());
+        if self.without_address > 0 {
+            let (bare, all, kind) = (self.without_address, self.instances, addr_type.name());
             // Instances in an IPv6-only subnet have no address in a private range: EC2 treats all their addresses as
             // public.
-            let hint = match self.bare_with_v6 {
+            let hint = match self.with_only_v6 {
                 0 => String::new(),
                 some => format!("; {some} of them have an IPv6 address: addr_type=public_v6 selects those"),
             };
@@ -124,13 +130,13 @@ impl Listing {
 }
 
 /// Returns the id, state and availability zone of an instance.
-fn facts(instance: &Instance) -> Facts {
+fn describe_instance(instance: &Instance) -> Facts {
     let state = instance.state().and_then(|state| state.name()).map_or("", |name| name.as_str());
     let zone = instance.placement().and_then(|placement| placement.availability_zone());
     Facts {
-        id: short(instance.instance_id().unwrap_or_default()),
-        state: short(state),
-        zone: zone.filter(|zone| !zone.is_empty()).map(short),
+        id: one_line_excerpt(instance.instance_id().unwrap_or_default()),
+        state: one_line_excerpt(state),
+        zone: zone.filter(|zone| !zone.is_empty()).map(one_line_excerpt),
     }
 }
 
@@ -145,7 +151,7 @@ fn addrs(instance: &Instance, addr_type: AddrType) -> Vec<&str> {
     }
 }
 
-fn is_wanted(ip: IpAddr, addr_type: AddrType) -> bool {
+fn matches_addr_type(ip: IpAddr, addr_type: AddrType) -> bool {
     match (ip, addr_type) {
         (IpAddr::V4(_), AddrType::PrivateV4 | AddrType::PublicV4) | (IpAddr::V6(_), AddrType::PublicV6) => {
             true
@@ -174,7 +180,7 @@ mod tests {
     }
 
     fn seeds(addr_type: AddrType) -> (Vec<String>, Vec<String>) {
-        let mut listing = Listing::default();
+        let mut listing = Ec2InstanceListing::default();
         listing.add(&instance(&["2001:db8::1", "fd00::1", "fd00::1"]), addr_type);
         listing.add(&instance(&["2001:db8::2", "junk"]), addr_type);
         let seeds = listing.into_seeds(addr_type, 7946);
@@ -182,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn private_v6_is_unique_local_and_public_v6_is_all() {
+    fn private_v6_selects_unique_local_and_public_v6_selects_all() {
         let junk = "i-1 has the address `junk`, which is invalid".to_owned();
         assert_eq!(
             seeds(AddrType::PrivateV6),
@@ -201,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn each_address_has_its_instance() {
+    fn maps_each_address_to_its_instance() {
         let state = InstanceState::builder().name(InstanceStateName::Running).build();
         let placement = Placement::builder().availability_zone("eu-central-1a").build();
         let known = Instance::builder()
@@ -210,7 +216,7 @@ mod tests {
             .state(state)
             .placement(placement);
         let bare = Instance::builder().private_ip_address("10.0.0.2");
-        let mut listing = Listing::default();
+        let mut listing = Ec2InstanceListing::default();
         [known, bare].into_iter().for_each(|instance| listing.add(&instance.build(), AddrType::PrivateV4));
         let seeds = listing.into_seeds(AddrType::PrivateV4, 1);
         let zone = Some("eu-central-1a".to_owned());
@@ -220,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn one_private_v4_and_no_public_one() {
+    fn deduplicates_private_v4_and_warns_of_missing_public_v4() {
         assert_eq!(seeds(AddrType::PrivateV4), (vec!["10.0.0.1:7946".to_owned()], vec![]));
         let none = "2 of 2 instances have no public_v4 address; 2 of them have an IPv6 address: \
          addr_type=public_v6 selects those"

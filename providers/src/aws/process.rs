@@ -12,10 +12,10 @@ use tokio::{
     time::timeout,
 };
 
-use crate::group::Group;
+use crate::group::ShellProcessGroup;
 
 /// Timeout for the command. It leaves enough of a 15 s poll for the EC2 calls.
-const TIME: Duration = Duration::from_secs(8);
+const PROCESS_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Maximum number of bytes read from the command's output. Credentials take a few thousand at most.
 const MAX_OUTPUT: u64 = 64 * 1024;
@@ -26,11 +26,12 @@ const MAX_OUTPUT: u64 = 64 * 1024;
 /// Returns a message that is meant to follow the command's name. It never includes the command's output, which may be
 /// secret.
 pub(crate) async fn run(command: &str) -> Result<Credentials, String> {
-    run_within(command, TIME).await
+    run_with_timeout(command, PROCESS_TIMEOUT).await
 }
 
-async fn run_within(command: &str, time: Duration) -> Result<Credentials, String> {
-    let mut group = Group::start(command, Stdio::null()).map_err(|e| format!("cannot be started: {e}"))?;
+async fn run_with_timeout(command: &str, time: Duration) -> Result<Credentials, String> {
+    let mut group =
+        ShellProcessGroup::start(command, Stdio::null()).map_err(|e| format!("cannot be started: {e}"))?;
     let output = group.0.stdout.take();
     let outcome = timeout(time, async {
         let output = read(output).await.map_err(|e| format!("cannot be read: {e}"))?;
@@ -77,16 +78,16 @@ fn parse(output: &[u8]) -> Result<Credentials, String> {
 mod tests {
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(30);
+    const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
     async fn error(command: &str) -> String {
-        run_within(command, LONG).await.unwrap_err()
+        run_with_timeout(command, LONG_TIMEOUT).await.unwrap_err()
     }
 
     #[tokio::test]
-    async fn credentials_are_read() {
+    async fn parses_printed_credentials() {
         let printed = r#"{"Version":1,"AccessKeyId":"a","SecretAccessKey":"b","SessionToken":"c","Expiration":"2030-01-02T03:04:05Z"}"#;
-        let credentials = run_within(&format!("echo '{printed}'"), LONG).await.unwrap();
+        let credentials = run_with_timeout(&format!("echo '{printed}'"), LONG_TIMEOUT).await.unwrap();
         assert_eq!((credentials.access_key_id(), credentials.secret_access_key()), ("a", "b"));
         assert_eq!(credentials.session_token(), Some("c"));
         let expiry = credentials.expiry().unwrap().duration_since(std::time::UNIX_EPOCH).unwrap();
@@ -94,9 +95,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_wrong_is_told_and_what_is_secret_is_not() {
+    async fn errors_name_the_cause_without_leaking_secrets() {
         let secret = "wJalrXUtnFEMI";
-        for (command, sentence) in [
+        for (command, message) in [
             (format!("echo {secret} >&2; exit 3"), "failed (exit status: 3)"),
             (format!("echo {secret}"), "printed invalid JSON: line 1, column 1"),
             ("echo '{}'".to_owned(), "printed no `\"Version\": 1`"),
@@ -112,12 +113,12 @@ mod tests {
             ("yes".to_owned(), "failed ("),
         ] {
             let error = error(&command).await;
-            assert!(error.starts_with(sentence) && !error.contains(secret), "{command}: {error}");
+            assert!(error.starts_with(message) && !error.contains(secret), "{command}: {error}");
         }
     }
 
     /// Counts the processes whose command line contains `mark`.
-    fn processes(mark: &str) -> usize {
+    fn count_processes(mark: &str) -> usize {
         let entries = std::fs::read_dir("/proc").unwrap().map_while(Result::ok);
         let lines = entries.filter_map(|entry| std::fs::read(entry.path().join("cmdline")).ok());
         lines.filter(|line| String::from_utf8_lossy(line).contains(mark)).count()
@@ -125,30 +126,30 @@ mod tests {
 
     /// Waits until no process has `mark` in its command line. A killed process disappears only when its parent reaps
     /// it.
-    async fn none_is_left(mark: &str) {
+    async fn wait_for_processes_to_exit(mark: &str) {
         let gone = async {
-            while processes(mark) > 0 {
+            while count_processes(mark) > 0 {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(LONG, gone).await.unwrap_or_else(|_| panic!("{} are left", processes(mark)));
+        timeout(LONG_TIMEOUT, gone).await.unwrap_or_else(|_| panic!("{} are left", count_processes(mark)));
     }
 
     #[tokio::test]
-    async fn a_command_that_hangs_ends_with_its_children() {
+    async fn timeout_kills_command_and_its_children() {
         let mark = format!("86{}", std::process::id());
         let command = format!("sleep {mark} & sleep {mark}; true");
-        let error = run_within(&command, Duration::from_millis(200)).await.unwrap_err();
+        let error = run_with_timeout(&command, Duration::from_millis(200)).await.unwrap_err();
         assert_eq!(error, "printed no credentials within 200ms and was killed");
-        none_is_left(&mark).await;
+        wait_for_processes_to_exit(&mark).await;
     }
 
     #[tokio::test]
-    async fn a_command_whose_poll_is_given_up_ends_with_its_children() {
+    async fn cancellation_kills_command_and_its_children() {
         let mark = format!("87{}", std::process::id());
         let command = format!("sleep {mark} & sleep {mark}; true");
-        let run = run_within(&command, LONG);
+        let run = run_with_timeout(&command, LONG_TIMEOUT);
         assert!(timeout(Duration::from_millis(200), run).await.is_err());
-        none_is_left(&mark).await;
+        wait_for_processes_to_exit(&mark).await;
     }
 }

@@ -5,7 +5,7 @@ use aws_smithy_runtime_api::client::http::SharedHttpClient;
 use http::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
 
-use super::settings::variable;
+use super::settings::env_var;
 
 /// The proxy environment variables for each URL scheme, in order of precedence.
 const VARIABLES: [(&str, [&str; 4]); 2] = [
@@ -14,19 +14,19 @@ const VARIABLES: [(&str, [&str; 4]); 2] = [
 ];
 
 /// Describes the proxy used for `url` and the variable that sets it, omitting any user name and password.
-pub(crate) fn of(url: &str) -> Option<String> {
+pub(crate) fn describe_proxy(url: &str) -> Option<String> {
     let url: Uri = url.parse().ok()?;
     // These are the same rules that the SDK's own client uses.
     let proxy = Matcher::from_env().intercept(&url)?;
     let authority = proxy.uri().authority()?.as_str();
     let host = authority.rsplit('@').next()?;
     let (_, names) = VARIABLES.iter().find(|(scheme, _)| url.scheme_str() == Some(scheme))?;
-    let name = names.iter().find(|name| variable(name).is_some_and(|value| value.contains(host)))?;
+    let name = names.iter().find(|name| env_var(name).is_some_and(|value| value.contains(host)))?;
     Some(format!("the proxy {host} of {name}"))
 }
 
 /// Returns an HTTP client that bypasses any proxy, for the host-local services: instance metadata and container
 /// credentials. A proxy could otherwise see the role's keys, or reply with its own.
-pub(crate) fn past_it() -> SharedHttpClient {
+pub(crate) fn client_without_proxy() -> SharedHttpClient {
     Builder::new().build_http()
 }

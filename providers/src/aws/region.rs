@@ -11,10 +11,10 @@ use tokio::{
 };
 
 use super::{
-    causes::chain,
-    credentials::metadata_reason,
-    failure::Failure,
-    settings::{Settings, variable},
+    causes::format_error_chain,
+    credentials::add_hop_limit_hint,
+    failure::AwsPollError,
+    settings::{Settings, env_var},
     spec::is_region,
 };
 use crate::discovery::FailureKind;
@@ -27,57 +27,56 @@ const ECS_METADATA: &str = "ECS_CONTAINER_METADATA_URI_V4";
 const ECS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum response size, in bytes. Task metadata is far smaller: a few KiB per container.
-const ECS_ANSWER_LIMIT: u64 = 1 << 20;
+const MAX_ECS_RESPONSE_BYTES: u64 = 1 << 20;
 
 /// Path of the region in instance metadata.
 const METADATA_PATH: &str = "/latest/meta-data/placement/region";
 
 /// Tries each source of the region in turn. An invalid value gives an error that names its source.
-pub(crate) async fn find(settings: &Settings, metadata: &imds::Client) -> Result<Region, Failure> {
+pub(crate) async fn find(settings: &Settings, metadata: &imds::Client) -> Result<Region, AwsPollError> {
     for name in ["AWS_REGION", "AWS_DEFAULT_REGION"] {
-        if let Some(value) = variable(name) {
+        if let Some(value) = env_var(name) {
             return check(name, value);
         }
     }
     if let Some(value) = settings.value("region") {
         return check(&format!("region of the profile `{}`", settings.profile.as_str()), value.to_owned());
     }
-    if let Some(region) = ask_ecs().await {
+    if let Some(region) = fetch_from_ecs().await {
         return Ok(region);
     }
-    let reason = match ask_metadata(metadata).await {
+    let reason = match fetch_from_imds(metadata).await {
         Ok(region) => return Ok(region),
         Err(reason) => reason,
     };
     let reason = match &settings.profiles {
-        Ok(_) => metadata_reason(&reason),
+        Ok(_) => add_hop_limit_hint(&reason),
         Err(broken) => format!("the AWS configuration files cannot be parsed: {broken}"),
     };
-    let sentence =
-        "no region in the spec, AWS_REGION, a profile, ECS or instance metadata: add region=REGION";
-    Err(Failure::new(FailureKind::Rejected, &format!("{sentence} ({reason})")))
+    let message = "no region in the spec, AWS_REGION, a profile, ECS or instance metadata: add region=REGION";
+    Err(AwsPollError::new(FailureKind::Rejected, &format!("{message} ({reason})")))
 }
 
-fn check(place: &str, value: String) -> Result<Region, Failure> {
+fn check(place: &str, value: String) -> Result<Region, AwsPollError> {
     if is_region(&value) {
         return Ok(Region::new(value));
     }
-    let sentence = format!("{place} is {value:?}, which is not a valid region: write one like us-east-1");
-    Err(Failure::new(FailureKind::Rejected, &sentence))
+    let message = format!("{place} is {value:?}, which is not a valid region: write one like us-east-1");
+    Err(AwsPollError::new(FailureKind::Rejected, &message))
 }
 
-async fn ask_metadata(metadata: &imds::Client) -> Result<Region, String> {
-    if variable("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+async fn fetch_from_imds(metadata: &imds::Client) -> Result<Region, String> {
+    if env_var("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
         return Err("AWS_EC2_METADATA_DISABLED disables instance metadata".to_owned());
     }
-    let region = metadata.get(METADATA_PATH).await.map_err(|e| chain(&e))?;
+    let region = metadata.get(METADATA_PATH).await.map_err(|e| format_error_chain(&e))?;
     Ok(Region::new(String::from(region)))
 }
 
 /// Returns the region of the ECS task that the agent runs in; `None` outside ECS or if the request fails.
-async fn ask_ecs() -> Option<Region> {
-    let uri = variable(ECS_METADATA)?;
-    match timeout(ECS_TIMEOUT, ask_task(&uri)).await {
+async fn fetch_from_ecs() -> Option<Region> {
+    let uri = env_var(ECS_METADATA)?;
+    match timeout(ECS_TIMEOUT, fetch_task_region(&uri)).await {
         Ok(Ok(region)) => Some(region),
         Ok(Err(error)) => {
             tracing::warn!(uri, error, "the ECS task's metadata does not provide the region");
@@ -92,7 +91,7 @@ async fn ask_ecs() -> Option<Region> {
 
 /// Fetches the region from the task metadata endpoint. Uses HTTP/1.0, so that the response ends when the connection
 /// closes.
-async fn ask_task(uri: &str) -> Result<Region, String> {
+async fn fetch_task_region(uri: &str) -> Result<Region, String> {
     let uri: http::Uri = uri.parse().map_err(|e| format!("{ECS_METADATA} is not a valid URL: {e}"))?;
     let authority = uri.authority().ok_or_else(|| format!("{ECS_METADATA} has no host"))?;
     let addr = (authority.host(), authority.port_u16().unwrap_or(80));
@@ -101,12 +100,12 @@ async fn ask_task(uri: &str) -> Result<Region, String> {
         format!("GET {}/task HTTP/1.0\r\nHost: {authority}\r\n\r\n", uri.path().trim_end_matches('/'));
     stream.write_all(request.as_bytes()).await.map_err(|e| e.to_string())?;
     let mut answer = Vec::new();
-    stream.take(ECS_ANSWER_LIMIT).read_to_end(&mut answer).await.map_err(|e| e.to_string())?;
-    region_of_task(&String::from_utf8_lossy(&answer))
+    stream.take(MAX_ECS_RESPONSE_BYTES).read_to_end(&mut answer).await.map_err(|e| e.to_string())?;
+    parse_task_region(&String::from_utf8_lossy(&answer))
 }
 
 /// Parses the region out of `{"TaskARN": "arn:aws:ecs:REGION:ACCOUNT:task/…"}`.
-pub(super) fn region_of_task(answer: &str) -> Result<Region, String> {
+pub(super) fn parse_task_region(answer: &str) -> Result<Region, String> {
     let (head, body) = answer.split_once("\r\n\r\n").ok_or("the response is not valid HTTP")?;
     let status = head.split_whitespace().nth(1).unwrap_or_default();
     if status != "200" {
@@ -126,8 +125,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_names_its_region() {
-        let ask = |answer: &str| region_of_task(answer).map(|region| region.to_string());
+    fn parses_region_from_task_metadata() {
+        let ask = |answer: &str| parse_task_region(answer).map(|region| region.to_string());
         let arn = "HTTP/1.0 200 OK\r\nA: b\r\n\r\n{\"TaskARN\":\"arn:aws:ecs:eu-north-1:1:task/c/t\"}";
         assert_eq!(ask(arn), Ok("eu-north-1".to_owned()));
         for (answer, error) in [

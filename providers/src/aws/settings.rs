@@ -9,7 +9,7 @@ use aws_runtime::env_config::{
 };
 use aws_types::os_shim_internal::{Env, Fs};
 
-use super::causes::chain;
+use super::causes::format_error_chain;
 
 /// The profile used if none is named.
 const DEFAULT_PROFILE: &str = "default";
@@ -20,7 +20,7 @@ const MAX_SOURCES: usize = 8;
 /// Reads an environment variable. An empty or whitespace-only value counts as unset, because Helm charts and unit files
 /// produce those for omitted settings.
 #[expect(clippy::disallowed_methods, reason = "the variables of every AWS tool; no settings of ours")]
-pub(crate) fn variable(name: &str) -> Option<String> {
+pub(crate) fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
 
@@ -41,8 +41,8 @@ pub(crate) enum ProfileName {
 
 impl ProfileName {
     /// Returns the profile named in the spec, or else in the environment.
-    pub(crate) fn of(spec: Option<&str>) -> Self {
-        let named = spec.map(str::to_owned).or_else(|| variable("AWS_PROFILE"));
+    pub(crate) fn resolve(spec: Option<&str>) -> Self {
+        let named = spec.map(str::to_owned).or_else(|| env_var("AWS_PROFILE"));
         named.map_or(Self::Default, Self::Named)
     }
 
@@ -67,7 +67,7 @@ pub(crate) struct Settings {
 
 /// A source of a profile's credentials that this crate handles itself instead of leaving it to the SDK.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum ProfileCredentialSource {
     /// A `credential_process` command, and the roles to assume in turn with its credentials.
     Process {
         /// The command line.
@@ -98,14 +98,14 @@ pub(crate) struct Role {
 impl Settings {
     /// Loads the shared configuration and credentials files.
     pub(crate) async fn read(spec_profile: Option<&str>) -> Self {
-        let profile = ProfileName::of(spec_profile);
+        let profile = ProfileName::resolve(spec_profile);
         let files = files();
         let profiles = match source::load(&Env::real(), &Fs::real(), &files).await {
             Ok(mut source) => {
                 source.profile = profile.as_str().to_owned().into();
-                EnvConfigSections::parse(source).map_err(|e| chain(&e))
+                EnvConfigSections::parse(source).map_err(|e| format_error_chain(&e))
             }
-            Err(e) => Err(chain(&e)),
+            Err(e) => Err(format_error_chain(&e)),
         };
         Self { profile, files, profiles }
     }
@@ -116,8 +116,8 @@ impl Settings {
     }
 
     /// Returns the name of the Security Token Service for error messages, with its endpoint if one is configured.
-    pub(crate) fn sts(&self) -> String {
-        let given = variable("AWS_ENDPOINT_URL_STS").or_else(|| variable("AWS_ENDPOINT_URL"));
+    pub(crate) fn describe_sts(&self) -> String {
+        let given = env_var("AWS_ENDPOINT_URL_STS").or_else(|| env_var("AWS_ENDPOINT_URL"));
         given.map_or_else(|| "STS".to_owned(), |url| format!("STS at {url}"))
     }
 
@@ -128,7 +128,7 @@ impl Settings {
 
     /// Follows the profile's `source_profile` chain, and returns the credential source if it is one that the SDK
     /// handles badly or not at all.
-    pub(crate) fn origin(&self) -> Option<Origin> {
+    pub(crate) fn credential_source(&self) -> Option<ProfileCredentialSource> {
         let mut roles = Vec::new();
         let mut name = self.profile.as_str();
         for _ in 0..MAX_SOURCES {
@@ -148,11 +148,11 @@ impl Settings {
                 return None;
             }
             if ["sso_start_url", "sso_session", "login_session"].into_iter().any(has) {
-                return Some(Origin::Login { profile: profile_name });
+                return Some(ProfileCredentialSource::Login { profile: profile_name });
             }
             let command = profile.get("credential_process")?.to_owned();
             roles.reverse();
-            return Some(Origin::Process { command, profile: profile_name, roles });
+            return Some(ProfileCredentialSource::Process { command, profile: profile_name, roles });
         }
         None
     }
@@ -174,15 +174,15 @@ fn files() -> EnvConfigFiles {
                 EnvConfigFileKind::Credentials => files.include_default_credentials_file(true),
                 _ => files.include_default_config_file(true),
             };
-        } else if let Some(path) = usual(file).filter(|path| path.exists()) {
+        } else if let Some(path) = default_file_path(file).filter(|path| path.exists()) {
             files = files.with_file(kind, path);
         }
     }
     files.build()
 }
 
-fn usual(file: &str) -> Option<PathBuf> {
-    Some(PathBuf::from(variable("HOME")?).join(".aws").join(file))
+fn default_file_path(file: &str) -> Option<PathBuf> {
+    Some(PathBuf::from(env_var("HOME")?).join(".aws").join(file))
 }
 
 #[cfg(test)]
@@ -194,25 +194,29 @@ mod tests {
         let (env, fs) = (Env::from_slice(&[]), Fs::from_slice(&[]));
         let loaded = source::load(&env, &fs, &files);
         let source = futures_util::FutureExt::now_or_never(loaded).unwrap().unwrap();
-        let profiles = EnvConfigSections::parse(source).map_err(|e| chain(&e));
+        let profiles = EnvConfigSections::parse(source).map_err(|e| format_error_chain(&e));
         Settings { profile: ProfileName::Named(profile.to_owned()), files, profiles }
     }
 
-    fn process(command: &str, profile: &str, arns: &[&str]) -> Option<Origin> {
+    fn process(command: &str, profile: &str, arns: &[&str]) -> Option<ProfileCredentialSource> {
         let role = |arn: &&str| Role { arn: String::from(*arn), session_name: None, external_id: None };
         let roles = arns.iter().map(role).collect();
-        Some(Origin::Process { command: command.to_owned(), profile: profile.to_owned(), roles })
+        Some(ProfileCredentialSource::Process {
+            command: command.to_owned(),
+            profile: profile.to_owned(),
+            roles,
+        })
     }
 
     #[test]
-    fn the_origin_of_credentials_is_followed() {
+    fn follows_source_profile_chain() {
         let config = "[profile p]\ncredential_process = cmd a\n\
             [profile r]\nrole_arn = arn:r\nsource_profile = p\n\
             [profile q]\nrole_arn = arn:q\nsource_profile = r\n\
             [profile s]\nsso_session = x\n[profile l]\nrole_arn = arn:l\nsource_profile = l\n\
             [profile c]\nrole_arn = arn:c\nsource_profile = d\n[profile d]\nrole_arn = arn:d\nsource_profile = c\n\
             [profile k]\naws_access_key_id = a\naws_secret_access_key = b\n";
-        let origin = |profile| settings(config, profile).origin();
+        let origin = |profile| settings(config, profile).credential_source();
         assert_eq!(origin("p"), process("cmd a", "p", &[]));
         assert_eq!(origin("r"), process("cmd a", "p", &["arn:r"]));
         assert_eq!(
@@ -220,14 +224,14 @@ mod tests {
             process("cmd a", "p", &["arn:r", "arn:q"]),
             "the nearest to the command first"
         );
-        assert_eq!(origin("s"), Some(Origin::Login { profile: "s".to_owned() }));
+        assert_eq!(origin("s"), Some(ProfileCredentialSource::Login { profile: "s".to_owned() }));
         for other in ["l", "c", "k", "nope"] {
             assert_eq!(origin(other), None, "{other}");
         }
     }
 
     #[test]
-    fn a_broken_file_is_told_with_its_line() {
+    fn parse_error_names_the_line() {
         let error = settings("[profile x\n", "x").profiles.unwrap_err();
         assert!(error.contains("line 1"), "{error}");
     }

@@ -51,7 +51,7 @@ const MIN_PAGE_SIZE: i32 = 5;
 #[derive(Clone)]
 pub(crate) struct Query {
     /// The machines to look for.
-    pub(crate) sought: Sought,
+    pub(crate) target: AwsQueryTarget,
     /// The region; `None` to detect it on the first poll.
     pub(crate) region: Option<String>,
     /// URL of the service; `None` for the region's standard endpoint.
@@ -64,14 +64,14 @@ pub(crate) struct Query {
 
 /// The machines to look for.
 #[derive(Clone)]
-pub(crate) enum Sought {
+pub(crate) enum AwsQueryTarget {
     /// EC2 instances (`service=ec2`).
-    Instances(Instances),
+    Instances(Ec2InstanceFilter),
     /// ECS tasks (`service=ecs`).
-    Tasks(Tasks),
+    Tasks(EcsTaskFilter),
 }
 
-impl Sought {
+impl AwsQueryTarget {
     /// Returns the AWS service that lists these machines.
     pub(crate) fn service(&self) -> Service {
         match self {
@@ -111,7 +111,7 @@ impl Service {
 
 /// A filter for EC2 instances.
 #[derive(Clone)]
-pub(crate) struct Instances {
+pub(crate) struct Ec2InstanceFilter {
     /// The tags that an instance must all have, as keys and values. Never empty.
     pub(crate) tags: BTreeMap<String, String>,
     /// The instance states to include.
@@ -124,7 +124,7 @@ pub(crate) struct Instances {
 
 /// A filter for running ECS tasks.
 #[derive(Clone)]
-pub(crate) struct Tasks {
+pub(crate) struct EcsTaskFilter {
     /// The tags that a task must all have, as keys and values.
     pub(crate) tags: BTreeMap<String, String>,
     /// Name or ARN of the ECS cluster to search; `None` for all clusters.
@@ -196,15 +196,15 @@ impl Query {
     /// Parses and validates the values of a spec.
     pub(crate) fn read(mut keys: Keys) -> Result<Self, SpecError> {
         let sought = match keys.take_optional("service").as_deref() {
-            None | Some("ec2") => Sought::Instances(Instances::read(&mut keys)?),
-            Some("ecs") => Sought::Tasks(Tasks::read(&mut keys)?),
+            None | Some("ec2") => AwsQueryTarget::Instances(Ec2InstanceFilter::read(&mut keys)?),
+            Some("ecs") => AwsQueryTarget::Tasks(EcsTaskFilter::read(&mut keys)?),
             Some(other) => {
                 let remedy = "is not a supported service: write service=ec2 or service=ecs";
                 return Err(keys.bad_value("service", other, remedy));
             }
         };
         Ok(Self {
-            sought,
+            target: sought,
             region: region(&mut keys)?,
             endpoint: endpoint(&mut keys)?,
             credentials: credentials(&mut keys)?,
@@ -213,9 +213,9 @@ impl Query {
     }
 }
 
-impl Instances {
+impl Ec2InstanceFilter {
     pub(crate) fn read(keys: &mut Keys) -> Result<Self, SpecError> {
-        leave_out(keys, ["ecs_cluster", "ecs_family"], "ecs")?;
+        reject_keys(keys, ["ecs_cluster", "ecs_family"], "ecs")?;
         let tags = tags(keys)?;
         if tags.is_empty() {
             let problem = "no tag to look for: add tag_key=KEY tag_value=VALUE, or tag.KEY=VALUE";
@@ -225,9 +225,9 @@ impl Instances {
     }
 }
 
-impl Tasks {
+impl EcsTaskFilter {
     fn read(keys: &mut Keys) -> Result<Self, SpecError> {
-        leave_out(keys, ["states", "page_size"], "ec2")?;
+        reject_keys(keys, ["states", "page_size"], "ec2")?;
         if addr_type(keys)? != AddrType::PrivateV4 {
             return Err(keys.conflict("ECS tasks always use their private_v4 address: leave addr_type out"));
         }
@@ -241,7 +241,7 @@ impl Tasks {
 }
 
 /// Rejects keys that apply only to the other service.
-fn leave_out(keys: &mut Keys, others: [&'static str; 2], service: &str) -> Result<(), SpecError> {
+fn reject_keys(keys: &mut Keys, others: [&'static str; 2], service: &str) -> Result<(), SpecError> {
     match others.into_iter().find(|key| keys.take_optional(key).is_some()) {
         Some(key) => {
             Err(keys.conflict(format!("{key} belongs to service={service}: leave it out, or change service")))

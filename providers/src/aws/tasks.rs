@@ -11,28 +11,28 @@ use aws_sdk_ecs::{
 };
 
 use super::{
-    failure::{Failure, Way},
-    spec::Tasks,
+    failure::{AwsEndpointInfo, AwsPollError},
+    spec::EcsTaskFilter,
 };
 use crate::{
     discovery::{FailureKind, Instance as Facts, Seeds},
-    line::short,
+    line::one_line_excerpt,
 };
 
 /// Maximum number of API calls per poll, the same as the page limit for EC2 instances.
 const MAX_CALLS: usize = 200;
 
 /// The state of one poll: the task filter, and the number of API calls made so far.
-struct Poll<'a> {
+struct EcsTaskPoll<'a> {
     client: &'a Client,
-    sought: &'a Tasks,
-    way: &'a Way,
+    filter: &'a EcsTaskFilter,
+    way: &'a AwsEndpointInfo,
     calls: usize,
 }
 
 /// The accumulated results of the tasks read so far.
 #[derive(Default)]
-struct Listing {
+struct EcsTaskListing {
     instances: BTreeMap<SocketAddr, Facts>,
     /// Number of tasks.
     tasks: usize,
@@ -40,15 +40,20 @@ struct Listing {
 
 /// Fetches all matching tasks from ECS. If any call fails, the whole poll fails, because a partial list would make the
 /// caller forget the remaining seeds.
-pub(crate) async fn list(client: &Client, sought: &Tasks, port: u16, way: &Way) -> Result<Seeds, Failure> {
-    let mut poll = Poll { client, sought, way, calls: 0 };
+pub(crate) async fn list(
+    client: &Client,
+    sought: &EcsTaskFilter,
+    port: u16,
+    way: &AwsEndpointInfo,
+) -> Result<Seeds, AwsPollError> {
+    let mut poll = EcsTaskPoll { client, filter: sought, way, calls: 0 };
     let clusters = match &sought.cluster {
         Some(cluster) => vec![cluster.clone()],
         None => poll.clusters().await?,
     };
-    let mut listing = Listing::default();
+    let mut listing = EcsTaskListing::default();
     for cluster in clusters {
-        let arns = poll.tasks_of(&cluster).await?;
+        let arns = poll.list_task_arns(&cluster).await?;
         for arns in arns.chunks(100) {
             for task in poll.describe(&cluster, arns).await? {
                 listing.add(&task, sought, port);
@@ -58,24 +63,24 @@ pub(crate) async fn list(client: &Client, sought: &Tasks, port: u16, way: &Way) 
     Ok(listing.into_seeds())
 }
 
-impl Poll<'_> {
+impl EcsTaskPoll<'_> {
     /// Counts an API call, and fails above the limit: an endpoint that paginates endlessly is broken.
-    fn call(&mut self) -> Result<(), Failure> {
+    fn count_call(&mut self) -> Result<(), AwsPollError> {
         self.calls += 1;
         if self.calls > MAX_CALLS {
-            let sentence =
+            let message =
                 format!("ECS returned too many pages: stopped after {MAX_CALLS}; is the endpoint ECS?");
-            return Err(Failure::new(FailureKind::Unavailable, &sentence));
+            return Err(AwsPollError::new(FailureKind::Unavailable, &message));
         }
         Ok(())
     }
 
-    async fn clusters(&mut self) -> Result<Vec<String>, Failure> {
+    async fn clusters(&mut self) -> Result<Vec<String>, AwsPollError> {
         let (mut clusters, mut token) = (Vec::new(), None);
         loop {
-            self.call()?;
+            self.count_call()?;
             let page = self.client.list_clusters().set_next_token(token).send().await;
-            let page = page.map_err(|e| Failure::of_call(&e, self.way))?;
+            let page = page.map_err(|e| AwsPollError::from_sdk_error(&e, self.way))?;
             clusters.extend(page.cluster_arns.unwrap_or_default());
             token = page.next_token.filter(|next| !next.is_empty());
             if token.is_none() {
@@ -84,13 +89,13 @@ impl Poll<'_> {
         }
     }
 
-    async fn tasks_of(&mut self, cluster: &str) -> Result<Vec<String>, Failure> {
+    async fn list_task_arns(&mut self, cluster: &str) -> Result<Vec<String>, AwsPollError> {
         let (mut arns, mut token) = (BTreeSet::new(), None);
         loop {
-            self.call()?;
+            self.count_call()?;
             let question = self.client.list_tasks().cluster(cluster).desired_status(DesiredStatus::Running);
-            let question = question.set_family(self.sought.family.clone()).set_next_token(token);
-            let page = question.send().await.map_err(|e| Failure::of_call(&e, self.way))?;
+            let question = question.set_family(self.filter.family.clone()).set_next_token(token);
+            let page = question.send().await.map_err(|e| AwsPollError::from_sdk_error(&e, self.way))?;
             arns.extend(page.task_arns.unwrap_or_default());
             token = page.next_token.filter(|next| !next.is_empty());
             if token.is_none() {
@@ -99,16 +104,16 @@ impl Poll<'_> {
         }
     }
 
-    async fn describe(&mut self, cluster: &str, arns: &[String]) -> Result<Vec<Task>, Failure> {
-        self.call()?;
+    async fn describe(&mut self, cluster: &str, arns: &[String]) -> Result<Vec<Task>, AwsPollError> {
+        self.count_call()?;
         let question = self.client.describe_tasks().cluster(cluster).set_tasks(Some(arns.to_vec()));
         let answer = question.include(TaskField::Tags).send().await;
-        Ok(answer.map_err(|e| Failure::of_call(&e, self.way))?.tasks.unwrap_or_default())
+        Ok(answer.map_err(|e| AwsPollError::from_sdk_error(&e, self.way))?.tasks.unwrap_or_default())
     }
 }
 
-impl Listing {
-    fn add(&mut self, task: &Task, sought: &Tasks, port: u16) {
+impl EcsTaskListing {
+    fn add(&mut self, task: &Task, sought: &EcsTaskFilter, port: u16) {
         let has = |(key, value): (&String, &String)| {
             task.tags().iter().any(|tag| tag.key() == Some(key) && tag.value() == Some(value))
         };
@@ -121,7 +126,7 @@ impl Listing {
         let addr =
             details.filter(|detail| detail.name() == Some("privateIPv4Address")).find_map(|it| it.value());
         if let Some(ip) = addr.and_then(|addr| addr.parse::<Ipv4Addr>().ok()) {
-            self.instances.insert((ip, port).into(), facts(task));
+            self.instances.insert((ip, port).into(), describe_task(task));
         }
     }
 
@@ -139,11 +144,11 @@ impl Listing {
 }
 
 /// Returns the id, state and availability zone of a task.
-fn facts(task: &Task) -> Facts {
+fn describe_task(task: &Task) -> Facts {
     let id = task.task_arn().and_then(|arn| arn.rsplit('/').next()).unwrap_or_default();
     Facts {
-        id: short(id),
-        state: short(&task.last_status().unwrap_or_default().to_lowercase()),
-        zone: task.availability_zone().filter(|zone| !zone.is_empty()).map(short),
+        id: one_line_excerpt(id),
+        state: one_line_excerpt(&task.last_status().unwrap_or_default().to_lowercase()),
+        zone: task.availability_zone().filter(|zone| !zone.is_empty()).map(one_line_excerpt),
     }
 }

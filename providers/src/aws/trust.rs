@@ -10,27 +10,28 @@ use aws_smithy_runtime_api::client::http::SharedHttpClient;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 
 use super::{
-    failure::Failure,
-    settings::{Settings, variable},
+    failure::AwsPollError,
+    settings::{Settings, env_var},
 };
 use crate::discovery::FailureKind;
 
 /// The TLS trust settings. Holds a dedicated HTTP client if a custom CA bundle is configured.
-pub(crate) struct Trust {
+pub(crate) struct AwsCaBundle {
     client: Option<SharedHttpClient>,
     /// Location of the CA bundle in use, for error messages about untrusted certificates.
-    pub(crate) bundle: String,
+    pub(crate) location: String,
 }
 
-impl Trust {
+impl AwsCaBundle {
     /// Reads and validates the custom CA bundle, if one is configured.
-    pub(crate) fn read(settings: &Settings) -> Result<Self, Failure> {
+    pub(crate) fn read(settings: &Settings) -> Result<Self, AwsPollError> {
         let from_profile = || Some(("ca_bundle of the profile", settings.value("ca_bundle")?.to_owned()));
-        let named = variable("AWS_CA_BUNDLE").map(|path| ("AWS_CA_BUNDLE", path)).or_else(from_profile);
+        let named = env_var("AWS_CA_BUNDLE").map(|path| ("AWS_CA_BUNDLE", path)).or_else(from_profile);
         let Some((name, path)) = named else {
-            return Ok(Self { client: None, bundle: "/etc/ssl/certs/ca-certificates.crt".to_owned() });
+            return Ok(Self { client: None, location: "/etc/ssl/certs/ca-certificates.crt".to_owned() });
         };
-        let fault = |said: String| Failure::new(FailureKind::Rejected, &format!("{name}: {path} {said}"));
+        let fault =
+            |message: String| AwsPollError::new(FailureKind::Rejected, &format!("{name}: {path} {message}"));
         let pem = crate::text::read_bytes(std::path::Path::new(&path), crate::text::PEM_LIMIT);
         let pem = pem.map_err(|e| fault(format!("cannot be read: {e}")))?;
         let certificates = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
@@ -42,7 +43,7 @@ impl Trust {
                 Err(fault(format!("has a certificate that cannot be read, number {}", position + 1)))
             }
             None if certificates.is_empty() => Err(fault("has no certificate in it".to_owned())),
-            None => Ok(Self { client: Some(client(pem)?), bundle: format!("{name}={path}") }),
+            None => Ok(Self { client: Some(client(pem)?), location: format!("{name}={path}") }),
         }
     }
 
@@ -63,10 +64,10 @@ impl Trust {
     }
 }
 
-fn client(pem: Vec<u8>) -> Result<SharedHttpClient, Failure> {
+fn client(pem: Vec<u8>) -> Result<SharedHttpClient, AwsPollError> {
     let store = TrustStore::empty().with_pem_certificate(pem);
     let context = TlsContext::builder().with_trust_store(store).build();
-    let context = context.map_err(|e| Failure::new(FailureKind::Rejected, &e.to_string()))?;
+    let context = context.map_err(|e| AwsPollError::new(FailureKind::Rejected, &e.to_string()))?;
     let provider = Provider::Rustls(CryptoMode::AwsLc);
     Ok(Builder::new().tls_provider(provider).tls_context(context).build_https())
 }

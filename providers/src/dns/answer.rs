@@ -23,7 +23,7 @@ const LAME: &str = "lame response";
 
 /// The data of a DNS record, with its TTL in seconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Dated<T> {
+pub(crate) struct WithTtl<T> {
     /// The record's data.
     pub(crate) data: T,
     /// The lowest TTL among the record itself and the CNAME records that led to it.
@@ -32,34 +32,34 @@ pub(crate) struct Dated<T> {
 
 /// A conclusive answer from a name server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum ConclusiveDnsAnswer {
     /// Records of the requested type. Never empty.
-    Records(Vec<Dated<RData>>),
+    Records(Vec<WithTtl<RData>>),
     /// A CNAME target whose records are not in the response and must be queried next.
-    Alias(Dated<Name>),
+    Alias(WithTtl<Name>),
     /// A negative answer: the server confirms that there are no records.
-    Absent(Absence),
+    Negative(NegativeAnswerKind),
 }
 
 /// The kind of a negative DNS answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Absence {
+pub(crate) enum NegativeAnswerKind {
     /// The name does not exist (NXDOMAIN).
-    Name,
+    NxDomain,
     /// The name exists but has no record of the requested type (NODATA).
-    Records,
+    NoData,
 }
 
 /// The classification of a DNS response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum DnsResponseClass {
     /// A conclusive answer.
-    Answer(Answer),
+    Answer(ConclusiveDnsAnswer),
     /// An empty response without proof of non-existence (RFC 2308), from a server that is neither authoritative nor
     /// recursive. It is used only if no other server has a better answer.
     Empty,
     /// The server returned an error code.
-    Refusal(ResponseCode),
+    ErrorCode(ResponseCode),
 }
 
 /// Fails for a lame response: one that has no answer and does not prove that there is none. This check must run before
@@ -77,39 +77,43 @@ pub(crate) fn classify(
     result: Result<DnsResponse, NetError>,
     name: &Name,
     kind: RecordType,
-) -> Result<Verdict, NetError> {
+) -> Result<DnsResponseClass, NetError> {
     match result {
-        Ok(response) => Ok(weigh(&response, name, kind)),
-        Err(NetError::Dns(DnsError::ResponseCode(code))) => Ok(Verdict::Refusal(code)),
-        Err(NetError::Message(LAME)) => Ok(Verdict::Empty),
-        Err(error) if error.is_nx_domain() => Ok(Verdict::Answer(Answer::Absent(Absence::Name))),
-        Err(error) if error.is_no_records_found() => Ok(Verdict::Answer(Answer::Absent(Absence::Records))),
+        Ok(response) => Ok(classify_response(&response, name, kind)),
+        Err(NetError::Dns(DnsError::ResponseCode(code))) => Ok(DnsResponseClass::ErrorCode(code)),
+        Err(NetError::Message(LAME)) => Ok(DnsResponseClass::Empty),
+        Err(error) if error.is_nx_domain() => {
+            Ok(DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NxDomain)))
+        }
+        Err(error) if error.is_no_records_found() => {
+            Ok(DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NoData)))
+        }
         Err(error) => Err(error),
     }
 }
 
 /// Classifies the response to a query for records of type `kind` at `name`.
-fn weigh(message: &Message, name: &Name, kind: RecordType) -> Verdict {
+fn classify_response(message: &Message, name: &Name, kind: RecordType) -> DnsResponseClass {
     let code = message.metadata.response_code;
     if code == ResponseCode::NXDomain {
-        return Verdict::Answer(Answer::Absent(Absence::Name));
+        return DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NxDomain));
     }
     if code != ResponseCode::NoError {
-        return Verdict::Refusal(code);
+        return DnsResponseClass::ErrorCode(code);
     }
-    let end = end_of_aliases(&message.answers, name);
+    let end = follow_cname_chain(&message.answers, name);
     let of_name = message.answers.iter().filter(|r| r.name == end.data && r.record_type() == kind);
     let records: Vec<_> =
-        of_name.map(|record| Dated { data: record.data.clone(), ttl: ttl(record).min(end.ttl) }).collect();
+        of_name.map(|record| WithTtl { data: record.data.clone(), ttl: ttl(record).min(end.ttl) }).collect();
     if !records.is_empty() {
-        return Verdict::Answer(Answer::Records(records));
+        return DnsResponseClass::Answer(ConclusiveDnsAnswer::Records(records));
     }
     if end.data != *name {
-        Verdict::Answer(Answer::Alias(end))
+        DnsResponseClass::Answer(ConclusiveDnsAnswer::Alias(end))
     } else if proves_absence(message) {
-        Verdict::Answer(Answer::Absent(Absence::Records))
+        DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NoData))
     } else {
-        Verdict::Empty
+        DnsResponseClass::Empty
     }
 }
 
@@ -120,14 +124,14 @@ fn proves_absence(message: &Message) -> bool {
 }
 
 /// Follows the CNAME chain in a response from `name` to its end. A loop is cut off after [`MAX_ALIASES`] steps.
-fn end_of_aliases(records: &[Record], name: &Name) -> Dated<Name> {
-    let mut end = Dated { data: name.clone(), ttl: MAX_TTL };
+fn follow_cname_chain(records: &[Record], name: &Name) -> WithTtl<Name> {
+    let mut end = WithTtl { data: name.clone(), ttl: MAX_TTL };
     for _ in 0..MAX_ALIASES {
         let aliases = records.iter().filter(|record| record.name == end.data);
         let Some((record, target)) = aliases.filter_map(|r| Some((r, alias(&r.data)?))).next() else {
             break;
         };
-        end = Dated { data: target.clone(), ttl: ttl(record).min(end.ttl) };
+        end = WithTtl { data: target.clone(), ttl: ttl(record).min(end.ttl) };
     }
     end
 }
@@ -168,55 +172,79 @@ mod tests {
     }
 
     /// Classifies a response to a query for `m.test.` that has these answer and authority records.
-    fn verdict(code: ResponseCode, answers: Vec<Record>, authorities: Vec<Record>) -> Verdict {
+    fn classify_records(
+        code: ResponseCode,
+        answers: Vec<Record>,
+        authorities: Vec<Record>,
+    ) -> DnsResponseClass {
         let mut message = Message::query();
         message.metadata.response_code = code;
         (message.answers, message.authorities) = (answers, authorities);
-        weigh(&message, &name("m.test."), RecordType::A)
+        classify_response(&message, &name("m.test."), RecordType::A)
     }
 
     fn records(answers: Vec<Record>) -> Vec<(String, u32)> {
-        let verdict = verdict(ResponseCode::NoError, answers, vec![]);
-        let Verdict::Answer(Answer::Records(records)) = verdict else { panic!("{verdict:?}") };
+        let verdict = classify_records(ResponseCode::NoError, answers, vec![]);
+        let DnsResponseClass::Answer(ConclusiveDnsAnswer::Records(records)) = verdict else {
+            panic!("{verdict:?}")
+        };
         records.into_iter().map(|record| (record.data.to_string(), record.ttl)).collect()
     }
 
     #[test]
-    fn records_of_other_names_say_nothing() {
+    fn ignores_records_for_other_names() {
         let first = [("10.0.0.1".to_owned(), 30)];
         assert_eq!(records(vec![a("x.test.", 6, 1), a("M.test.", 1, 30)]), first);
-        assert_eq!(verdict(ResponseCode::NoError, vec![a("x.test.", 6, 1)], vec![]), Verdict::Empty, "alone");
+        assert_eq!(
+            classify_records(ResponseCode::NoError, vec![a("x.test.", 6, 1)], vec![]),
+            DnsResponseClass::Empty,
+            "alone"
+        );
         let chain =
             vec![a("Y.other.", 1, 30), cname("x.test.", "y.OTHER.", 60), cname("m.test.", "X.test.", 60)];
         assert_eq!(records(chain), first, "behind aliases, in any order");
     }
 
     #[test]
-    fn an_alias_is_as_short_lived_as_its_shortest_part() {
+    fn ttl_is_minimum_over_cname_chain() {
         assert_eq!(records(vec![cname("m.test.", "x.", 5), a("x.", 1, 30)])[0].1, 5);
         assert_eq!(records(vec![a("m.test.", 1, MAX_TTL)])[0].1, MAX_TTL);
         assert_eq!(records(vec![a("m.test.", 1, MAX_TTL + 6)])[0].1, 0, "RFC 2181, 8");
     }
 
     #[test]
-    fn an_alias_without_records_is_followed_and_a_circle_ends() {
-        let alias = |answers| verdict(ResponseCode::NoError, answers, vec![]);
-        let next = Answer::Alias(Dated { data: name("x."), ttl: 5 });
-        assert_eq!(alias(vec![cname("m.test.", "x.", 5)]), Verdict::Answer(next));
+    fn follows_cname_without_records_and_stops_at_loop() {
+        let alias = |answers| classify_records(ResponseCode::NoError, answers, vec![]);
+        let next = ConclusiveDnsAnswer::Alias(WithTtl { data: name("x."), ttl: 5 });
+        assert_eq!(alias(vec![cname("m.test.", "x.", 5)]), DnsResponseClass::Answer(next));
         let circle = vec![cname("m.test.", "x.", 5), cname("x.", "m.test.", 5)];
-        assert!(matches!(alias(circle), Verdict::Empty | Verdict::Answer(Answer::Alias(_))));
+        assert!(matches!(
+            alias(circle),
+            DnsResponseClass::Empty | DnsResponseClass::Answer(ConclusiveDnsAnswer::Alias(_))
+        ));
     }
 
     #[test]
-    fn an_absence_needs_a_proof() {
+    fn empty_response_without_proof_is_not_a_negative_answer() {
         use ResponseCode::{NXDomain, NoError, Refused, ServFail};
-        let absent = |absence| Verdict::Answer(Answer::Absent(absence));
-        assert_eq!(verdict(NoError, vec![], vec![]), Verdict::Empty);
-        assert_eq!(verdict(NoError, vec![], vec![a("test.", 1, 1)]), Verdict::Empty, "a referral");
-        assert_eq!(verdict(NoError, vec![], vec![soa()]), absent(Absence::Records));
-        assert_eq!(verdict(NXDomain, vec![], vec![]), absent(Absence::Name), "as for the C library");
+        let absent = |absence| DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(absence));
+        assert_eq!(classify_records(NoError, vec![], vec![]), DnsResponseClass::Empty);
+        assert_eq!(
+            classify_records(NoError, vec![], vec![a("test.", 1, 1)]),
+            DnsResponseClass::Empty,
+            "a referral"
+        );
+        assert_eq!(classify_records(NoError, vec![], vec![soa()]), absent(NegativeAnswerKind::NoData));
+        assert_eq!(
+            classify_records(NXDomain, vec![], vec![]),
+            absent(NegativeAnswerKind::NxDomain),
+            "as for the C library"
+        );
         for code in [Refused, ServFail] {
-            assert_eq!(verdict(code, vec![a("m.test.", 1, 1)], vec![]), Verdict::Refusal(code));
+            assert_eq!(
+                classify_records(code, vec![a("m.test.", 1, 1)], vec![]),
+                DnsResponseClass::ErrorCode(code)
+            );
         }
     }
 }

@@ -46,7 +46,7 @@ pub(crate) enum Transport {
 
 /// Whether a query uses EDNS to advertise a larger response size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Extension {
+pub(crate) enum EdnsMode {
     /// The query uses EDNS (RFC 6891).
     Edns,
     /// A plain RFC 1035 query, which limits UDP responses to 512 bytes.
@@ -54,9 +54,9 @@ pub(crate) enum Extension {
 }
 
 /// Builds the request for `query`, with a random id.
-pub(crate) fn request(query: &Query, extension: Extension) -> DnsRequest {
+pub(crate) fn request(query: &Query, extension: EdnsMode) -> DnsRequest {
     let mut options = DnsRequestOptions::default();
-    options.use_edns = extension == Extension::Edns;
+    options.use_edns = extension == EdnsMode::Edns;
     DnsRequest::from_query(query.clone(), options)
 }
 
@@ -73,10 +73,10 @@ pub(crate) trait Network: Send + Sync {
 }
 
 /// The real network, reached through hickory and the host's sockets.
-pub(crate) struct Host;
+pub(crate) struct SocketDnsNetwork;
 
 #[async_trait]
-impl Network for Host {
+impl Network for SocketDnsNetwork {
     async fn exchange(
         &self,
         server: SocketAddr,

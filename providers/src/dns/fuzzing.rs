@@ -23,15 +23,15 @@ use hickory_resolver::{
 use super::{
     answer::reject_lame,
     exchange::{Network, Transport},
-    look_up, seeds_of,
-    servers::{PACE, Servers},
+    into_discover_result, look_up,
+    servers::{DEFAULT_TIMEOUTS, NameServerPool},
     socket::normalize,
     spec::Query,
 };
 use crate::discovery::{DiscoverError, Seeds};
 
 /// A fake network whose name server replies to each query with the next prepared response.
-struct Answers {
+struct FuzzDnsNetwork {
     answers: Vec<Vec<u8>>,
     /// Number of answers sent.
     sent: AtomicUsize,
@@ -39,7 +39,7 @@ struct Answers {
 
 /// The record types that the fuzz target queries.
 #[derive(Clone, Copy)]
-pub(crate) enum Asked {
+pub(crate) enum FuzzLookupKind {
     /// SRV records, and the addresses of their targets.
     Service,
     /// A and AAAA records.
@@ -48,7 +48,7 @@ pub(crate) enum Asked {
 
 /// Runs a lookup against the responses encoded in `data`. Each is a length byte, in units of four bytes, followed by
 /// that much data.
-pub(crate) fn ask(asked: Asked, data: &[u8]) -> Result<Seeds, DiscoverError> {
+pub(crate) fn look_up_with_responses(asked: FuzzLookupKind, data: &[u8]) -> Result<Seeds, DiscoverError> {
     let mut answers = Vec::new();
     let mut rest = data;
     while let Some((length, after)) = rest.split_first() {
@@ -56,17 +56,17 @@ pub(crate) fn ask(asked: Asked, data: &[u8]) -> Result<Seeds, DiscoverError> {
         answers.push(answer.to_vec());
         rest = after;
     }
-    let network = Answers { answers, sent: AtomicUsize::new(0) };
+    let network = FuzzDnsNetwork { answers, sent: AtomicUsize::new(0) };
     let server = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 53);
-    let servers = Servers::new(Arc::new(network), Transport::Udp, PACE, [server]);
+    let servers = NameServerPool::new(Arc::new(network), Transport::Udp, DEFAULT_TIMEOUTS, [server]);
     let name = |text| Name::from_ascii(text).expect("it is a name");
     let query = match asked {
-        Asked::Service => Query::Service(name("_a._udp.bad.test.")),
-        Asked::Host => Query::Hosts(name("a.bad.test."), None),
+        FuzzLookupKind::Service => Query::Service(name("_a._udp.bad.test.")),
+        FuzzLookupKind::Host => Query::Hosts(name("a.bad.test."), None),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     let found = runtime.expect("a runtime without sockets").block_on(look_up(&query, &servers, 7946));
-    seeds_of(found.map_err(|miss| miss.sentence().to_owned()))
+    into_discover_result(found.map_err(|miss| miss.message().to_owned()))
 }
 
 /// Builds the DNS response to `query` from fuzzer input: the flags, the record counts of the three sections, and the
@@ -84,7 +84,7 @@ fn reply(query: &[u8], answer: &[u8]) -> Option<Vec<u8>> {
 }
 
 #[async_trait]
-impl Network for Answers {
+impl Network for FuzzDnsNetwork {
     /// Passes the next response through the same steps as on the real network. Returns an error if there is none,
     /// because staying unresponsive would cost a timeout per query.
     async fn exchange(

@@ -12,13 +12,13 @@ use hickory_resolver::proto::rr::{Name, RData, RecordType, rdata::SRV};
 use tokio::time::sleep;
 
 use super::{
-    answer::{Absence, Answer, Dated, MAX_ALIASES},
-    servers::Servers,
+    answer::{ConclusiveDnsAnswer, MAX_ALIASES, NegativeAnswerKind, WithTtl},
+    servers::NameServerPool,
 };
 
 /// Number of SRV targets resolved concurrently. At two queries each, this is well below dnsmasq's default limit of 150
 /// concurrent queries.
-const LOOKUPS: usize = 16;
+const MAX_CONCURRENT_LOOKUPS: usize = 16;
 
 /// Timeout for resolving all SRV targets; answers received by then are kept. Resolving 120 targets takes 0.07 s if the
 /// server responds.
@@ -26,24 +26,24 @@ const TARGETS_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The result of a successful DNS lookup.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct DnsLookupResult {
     /// The addresses, ordered by SRV priority, lowest value first.
-    pub(crate) addrs: BTreeSet<FoundAddr>,
+    pub(crate) addrs: BTreeSet<PrioritizedAddr>,
     /// The lowest TTL of the records used, in seconds, as the server reported it.
     pub(crate) min_ttl: Option<u32>,
     /// Non-fatal problems encountered during the lookup.
     pub(crate) warnings: Vec<String>,
 }
 
-impl Found {
-    fn note_ttl(&mut self, ttl: u32) {
+impl DnsLookupResult {
+    fn record_ttl(&mut self, ttl: u32) {
         self.min_ttl = Some(self.min_ttl.map_or(ttl, |min| min.min(ttl)));
     }
 }
 
 /// An address found by a lookup. Values sort in the order in which clients should use them.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct FoundAddr {
+pub(crate) struct PrioritizedAddr {
     /// Priority of the SRV record, where lower is preferred; 0 if there is no SRV record.
     priority: u16,
     /// The address.
@@ -52,46 +52,49 @@ pub(crate) struct FoundAddr {
 
 /// The reason why a lookup found no addresses.
 #[derive(Debug)]
-pub(crate) enum Miss {
+pub(crate) enum DnsLookupError {
     /// The name definitely has no records, as the message explains. Another name from the search list may have some.
-    Absent(String),
+    NotFound(String),
     /// The lookup failed, so it is unknown whether records exist.
-    Unknown(String),
+    Failed(String),
 }
 
-impl Miss {
+impl DnsLookupError {
     /// Returns the error message.
-    pub(crate) fn sentence(&self) -> &str {
+    pub(crate) fn message(&self) -> &str {
         match self {
-            Self::Absent(sentence) | Self::Unknown(sentence) => sentence,
+            Self::NotFound(text) | Self::Failed(text) => text,
         }
     }
 }
 
 /// The priority and port of one SRV record for a target.
-struct Offer {
+struct SrvTargetPort {
     priority: u16,
     port: u16,
 }
 
 /// The addresses of one name.
 struct Addresses {
-    records: Vec<Dated<IpAddr>>,
+    records: Vec<WithTtl<IpAddr>>,
     /// The reason why there are no addresses, or why some may be missing.
-    problem: Option<Miss>,
+    problem: Option<DnsLookupError>,
 }
 
 /// Resolves the SRV records of a service to addresses and ports. All targets are included regardless of priority,
 /// because standby targets are cluster members too.
-pub(crate) async fn service(servers: &Servers, name: &Name) -> Result<Found, Miss> {
-    let mut found = Found::default();
-    let mut targets: BTreeMap<Name, Vec<Offer>> = BTreeMap::new();
-    for Dated { data, ttl } in records(servers, name, RecordType::SRV).await? {
+pub(crate) async fn service(
+    servers: &NameServerPool,
+    name: &Name,
+) -> Result<DnsLookupResult, DnsLookupError> {
+    let mut found = DnsLookupResult::default();
+    let mut targets: BTreeMap<Name, Vec<SrvTargetPort>> = BTreeMap::new();
+    for WithTtl { data, ttl } in records(servers, name, RecordType::SRV).await? {
         let Some(SRV { priority, port, target, .. }) = srv(data) else { continue };
-        found.note_ttl(ttl);
+        found.record_ttl(ttl);
         // The target `.` means that the service is not offered (RFC 2782).
         if !target.is_root() {
-            targets.entry(target).or_default().push(Offer { priority, port });
+            targets.entry(target).or_default().push(SrvTargetPort { priority, port });
         }
     }
     let mut missing: BTreeSet<Name> = targets.keys().cloned().collect();
@@ -99,19 +102,18 @@ pub(crate) async fn service(servers: &Servers, name: &Name) -> Result<Found, Mis
         let hosts = addresses(servers, &target).await;
         (target, offers, hosts)
     });
-    let mut answers = pin!(lookups.buffer_unordered(LOOKUPS).take_until(sleep(TARGETS_TIMEOUT)));
+    let mut answers =
+        pin!(lookups.buffer_unordered(MAX_CONCURRENT_LOOKUPS).take_until(sleep(TARGETS_TIMEOUT)));
     while let Some((target, offers, hosts)) = answers.next().await {
         missing.remove(&target);
-        for Dated { data: ip, ttl } in hosts.records {
-            found.note_ttl(ttl);
-            found.addrs.extend(
-                offers.iter().map(|offer| FoundAddr {
-                    priority: offer.priority,
-                    addr: SocketAddr::new(ip, offer.port),
-                }),
-            );
+        for WithTtl { data: ip, ttl } in hosts.records {
+            found.record_ttl(ttl);
+            found.addrs.extend(offers.iter().map(|offer| PrioritizedAddr {
+                priority: offer.priority,
+                addr: SocketAddr::new(ip, offer.port),
+            }));
         }
-        found.warnings.extend(hosts.problem.map(|problem| problem.sentence().to_owned()));
+        found.warnings.extend(hosts.problem.map(|problem| problem.message().to_owned()));
     }
     found.warnings.sort();
     if !missing.is_empty() {
@@ -119,31 +121,35 @@ pub(crate) async fn service(servers: &Servers, name: &Name) -> Result<Found, Mis
         found.warnings.push(problem);
     }
     if found.addrs.is_empty() && !found.warnings.is_empty() {
-        let sentence = format!("no target of {name} has an address: {}", found.warnings.join("; "));
-        return Err(Miss::Unknown(sentence));
+        let message = format!("no target of {name} has an address: {}", found.warnings.join("; "));
+        return Err(DnsLookupError::Failed(message));
     }
     Ok(found)
 }
 
 /// Resolves the A and AAAA records of `name`, and gives every address the same port.
-pub(crate) async fn hosts(servers: &Servers, name: &Name, port: u16) -> Result<Found, Miss> {
+pub(crate) async fn hosts(
+    servers: &NameServerPool,
+    name: &Name,
+    port: u16,
+) -> Result<DnsLookupResult, DnsLookupError> {
     let Addresses { records, problem } = addresses(servers, name).await;
-    let mut found = Found::default();
-    for Dated { data: ip, ttl } in records {
-        found.note_ttl(ttl);
-        found.addrs.insert(FoundAddr { priority: 0, addr: SocketAddr::new(ip, port) });
+    let mut found = DnsLookupResult::default();
+    for WithTtl { data: ip, ttl } in records {
+        found.record_ttl(ttl);
+        found.addrs.insert(PrioritizedAddr { priority: 0, addr: SocketAddr::new(ip, port) });
     }
     match problem {
         Some(problem) if found.addrs.is_empty() => Err(problem),
         problem => {
-            found.warnings.extend(problem.map(|problem| problem.sentence().to_owned()));
+            found.warnings.extend(problem.map(|problem| problem.message().to_owned()));
             Ok(found)
         }
     }
 }
 
 /// Queries the A and AAAA records of a name concurrently.
-async fn addresses(servers: &Servers, name: &Name) -> Addresses {
+async fn addresses(servers: &NameServerPool, name: &Name) -> Addresses {
     let (v4, v6) =
         tokio::join!(records(servers, name, RecordType::A), records(servers, name, RecordType::AAAA));
     let mut found = Vec::new();
@@ -153,15 +159,15 @@ async fn addresses(servers: &Servers, name: &Name) -> Addresses {
         match answer {
             Ok(records) => found.extend(records.into_iter().filter_map(ip)),
             // A host without an IPv6 address is not an error.
-            Err(miss @ Miss::Absent(_)) => absent = Some(miss),
-            Err(miss @ Miss::Unknown(_)) => failed = Some(miss),
+            Err(miss @ DnsLookupError::NotFound(_)) => absent = Some(miss),
+            Err(miss @ DnsLookupError::Failed(_)) => failed = Some(miss),
         }
     }
-    let nothing = || Miss::Absent(format!("{name} has neither an A nor an AAAA record"));
+    let nothing = || DnsLookupError::NotFound(format!("{name} has neither an A nor an AAAA record"));
     let problem = match (failed, absent) {
         (Some(miss), _) => Some(miss),
         (None, _) if !found.is_empty() => None,
-        (None, Some(miss)) if miss.sentence().ends_with(NXDOMAIN) => Some(miss),
+        (None, Some(miss)) if miss.message().ends_with(NXDOMAIN) => Some(miss),
         (None, _) => Some(nothing()),
     };
     Addresses { records: found, problem }
@@ -171,24 +177,28 @@ async fn addresses(servers: &Servers, name: &Name) -> Addresses {
 const NXDOMAIN: &str = "does not exist (NXDOMAIN)";
 
 /// Queries the records of a name, following CNAME records.
-async fn records(servers: &Servers, name: &Name, kind: RecordType) -> Result<Vec<Dated<RData>>, Miss> {
-    let mut asked = Dated { data: name.clone(), ttl: u32::MAX };
+async fn records(
+    servers: &NameServerPool,
+    name: &Name,
+    kind: RecordType,
+) -> Result<Vec<WithTtl<RData>>, DnsLookupError> {
+    let mut asked = WithTtl { data: name.clone(), ttl: u32::MAX };
     for _ in 0..MAX_ALIASES {
-        match servers.ask(&asked.data, kind).await.map_err(Miss::Unknown)? {
-            Answer::Records(records) => {
-                let bounded = |Dated { data, ttl }| Dated { data, ttl: asked.ttl.min(ttl) };
+        match servers.query(&asked.data, kind).await.map_err(DnsLookupError::Failed)? {
+            ConclusiveDnsAnswer::Records(records) => {
+                let bounded = |WithTtl { data, ttl }| WithTtl { data, ttl: asked.ttl.min(ttl) };
                 return Ok(records.into_iter().map(bounded).collect());
             }
-            Answer::Alias(alias) => asked = Dated { ttl: asked.ttl.min(alias.ttl), ..alias },
-            Answer::Absent(Absence::Name) => {
-                return Err(Miss::Absent(format!("{} {NXDOMAIN}", asked.data)));
+            ConclusiveDnsAnswer::Alias(alias) => asked = WithTtl { ttl: asked.ttl.min(alias.ttl), ..alias },
+            ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NxDomain) => {
+                return Err(DnsLookupError::NotFound(format!("{} {NXDOMAIN}", asked.data)));
             }
-            Answer::Absent(Absence::Records) => {
-                return Err(Miss::Absent(format!("{} has no {kind} record", asked.data)));
+            ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NoData) => {
+                return Err(DnsLookupError::NotFound(format!("{} has no {kind} record", asked.data)));
             }
         }
     }
-    Err(Miss::Unknown(format!("{name} has a CNAME chain of more than {MAX_ALIASES} aliases")))
+    Err(DnsLookupError::Failed(format!("{name} has a CNAME chain of more than {MAX_ALIASES} aliases")))
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "one kind of record out of thirty")]
@@ -200,11 +210,11 @@ fn srv(data: RData) -> Option<SRV> {
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "two kinds of record out of thirty")]
-fn ip(record: Dated<RData>) -> Option<Dated<IpAddr>> {
+fn ip(record: WithTtl<RData>) -> Option<WithTtl<IpAddr>> {
     let data = match record.data {
         RData::A(ip) => IpAddr::V4(ip.0),
         RData::AAAA(ip) => IpAddr::V6(ip.0),
         _ => return None,
     };
-    Some(Dated { data, ttl: record.ttl })
+    Some(WithTtl { data, ttl: record.ttl })
 }

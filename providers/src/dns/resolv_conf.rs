@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn name_servers_in_their_order_and_three_at_most() {
+    fn keeps_first_three_name_servers_in_order() {
         let text = "# c\n; x\nnameserver\t10.0.0.2  # trailing\nnameserver not-an-ip\nnameserver ::1\nnameserver 10.0.0.1\nnameserver 10.0.0.9\n";
         assert_eq!(servers(text), ["10.0.0.2:53", "[::1]:53", "10.0.0.1:53"]);
         for none in ["", "# nothing\nsearch test\n", "nameserver\n", "nameserver x\n"] {
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_server_on_a_link_has_the_number_of_the_link() {
+    fn resolves_ipv6_zone_to_interface_index() {
         assert_eq!(servers("nameserver fe80::53%7"), ["[fe80::53%7]:53"]);
         assert_eq!(servers("nameserver fe80::53%lo"), ["[fe80::53%1]:53"]);
         for none in ["fe80::53%no-such-link", "fe80::53%../../etc", "10.0.0.1%lo"] {
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_search_list_counts() {
+    fn last_search_list_wins() {
         assert_eq!(search("search a b.c\n"), ["a.", "b.c."]);
         assert_eq!(search("search a b\ndomain c.d.\n"), ["c.d."]);
         assert_eq!(search("search a\nsearch\n"), Vec::<String>::new());
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn options() {
+    fn parses_ndots_and_use_vc_options() {
         let conf = |text: &str| {
             let conf = ResolvConf::parse(text);
             (conf.ndots, conf.transport)

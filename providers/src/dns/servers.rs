@@ -30,38 +30,38 @@ use hickory_resolver::{
 use tokio::time::{sleep, timeout};
 
 use super::{
-    answer::{Absence, Answer, Verdict, classify},
-    exchange::{Extension, Network, Transport, request},
+    answer::{ConclusiveDnsAnswer, DnsResponseClass, NegativeAnswerKind, classify},
+    exchange::{EdnsMode, Network, Transport, request},
     resolv_conf::DNS_PORT,
 };
 
 /// The default query timeouts. A name server on the same network responds in milliseconds, or in tens to hundreds if it
 /// has to recurse. The C library waits 5 s for each server (resolv.conf(5), `timeout`) before it tries the next.
-pub(crate) const PACE: Pace = Pace {
-    patience: Duration::from_secs(1),
-    respect: Duration::from_secs(3),
-    question: Duration::from_secs(5),
+pub(crate) const DEFAULT_TIMEOUTS: DnsQueryTimeouts = DnsQueryTimeouts {
+    failover_delay: Duration::from_secs(1),
+    negative_answer_grace: Duration::from_secs(3),
+    total: Duration::from_secs(5),
 };
 
 /// The timeouts for one DNS query.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Pace {
+pub(crate) struct DnsQueryTimeouts {
     /// How long to wait for a server before also querying it without EDNS, and querying the next one. The first
     /// query may still be answered.
-    pub(crate) patience: Duration,
+    pub(crate) failover_delay: Duration,
     /// How long to hold a negative answer, measured from the start of the query, while name servers earlier in the list
     /// have not replied. They may still return records.
-    pub(crate) respect: Duration,
+    pub(crate) negative_answer_grace: Duration,
     /// Overall timeout for the query, across all servers.
-    pub(crate) question: Duration,
+    pub(crate) total: Duration,
 }
 
 /// The name servers for one poll, with what has been learnt about their behaviour. Without that, every SRV target
 /// would wait again for a server that is silent or ignores EDNS.
-pub(crate) struct Servers {
+pub(crate) struct NameServerPool {
     network: Arc<dyn Network>,
     transport: Transport,
-    pace: Pace,
+    timeouts: DnsQueryTimeouts,
     servers: Vec<Server>,
 }
 
@@ -69,53 +69,56 @@ pub(crate) struct Servers {
 struct Server {
     addr: SocketAddr,
     /// Set once the server has answered a plain query after rejecting or ignoring one with EDNS.
-    is_plain: AtomicBool,
+    lacks_edns: AtomicBool,
     /// Set while the server has failed to respond in time, so that later queries try the other servers first.
-    is_silent: AtomicBool,
+    is_unresponsive: AtomicBool,
 }
 
 /// One server's classified response, or the reason why there is none.
-type Outcome = Result<Verdict, NetError>;
+type Outcome = Result<DnsResponseClass, NetError>;
 
-impl Servers {
+impl NameServerPool {
     /// Creates the server list, with no history for any server.
     pub(crate) fn new(
         network: Arc<dyn Network>,
         transport: Transport,
-        pace: Pace,
+        pace: DnsQueryTimeouts,
         addrs: impl IntoIterator<Item = SocketAddr>,
     ) -> Self {
         let servers = addrs.into_iter().map(|addr| Server {
             addr,
-            is_plain: AtomicBool::new(false),
-            is_silent: AtomicBool::new(false),
+            lacks_edns: AtomicBool::new(false),
+            is_unresponsive: AtomicBool::new(false),
         });
-        Self { network, transport, pace, servers: servers.collect() }
+        Self { network, transport, timeouts: pace, servers: servers.collect() }
     }
 
     /// Queries the servers for the records of a name until one gives a conclusive answer.
     ///
     /// # Errors
     /// Returns a message that names each server and how it failed.
-    pub(crate) async fn ask(&self, name: &Name, kind: RecordType) -> Result<Answer, String> {
+    pub(crate) async fn query(&self, name: &Name, kind: RecordType) -> Result<ConclusiveDnsAnswer, String> {
         let mut order: Vec<&Server> = self.servers.iter().collect();
-        order.sort_by_key(|server| server.is_silent.load(Ordering::Relaxed));
+        order.sort_by_key(|server| server.is_unresponsive.load(Ordering::Relaxed));
         let query = Query::query(name.clone(), kind);
         let mut outcomes = vec![None; order.len()];
-        let in_time = timeout(self.pace.question, self.race(&order, &query, &mut outcomes)).await;
+        let in_time = timeout(self.timeouts.total, self.race(&order, &query, &mut outcomes)).await;
         if let Some(answer) = in_time.ok().flatten() {
             return Ok(answer);
         }
         if let Some((_, absence)) = first_negative(&outcomes) {
-            return Ok(Answer::Absent(absence));
+            return Ok(ConclusiveDnsAnswer::Negative(absence));
         }
         // Empty responses count as a negative answer only if every server gave one.
-        if !order.is_empty() && outcomes.iter().all(|outcome| matches!(outcome, Some(Ok(Verdict::Empty)))) {
-            return Ok(Answer::Absent(Absence::Records));
+        if !order.is_empty()
+            && outcomes.iter().all(|outcome| matches!(outcome, Some(Ok(DnsResponseClass::Empty))))
+        {
+            return Ok(ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NoData));
         }
         let failures = order.iter().zip(outcomes);
-        let failures =
-            failures.map(|(server, outcome)| format!("{} {}", shown(server.addr), complaint(outcome)));
+        let failures = failures.map(|(server, outcome)| {
+            format!("{} {}", format_server_addr(server.addr), describe_io_error(outcome))
+        });
         Err(format!("no name server answers for {name}: {}", failures.collect::<Vec<_>>().join(", ")))
     }
 
@@ -126,10 +129,10 @@ impl Servers {
         order: &[&Server],
         query: &Query,
         outcomes: &mut [Option<Outcome>],
-    ) -> Option<Answer> {
+    ) -> Option<ConclusiveDnsAnswer> {
         let mut started = 0;
         let mut in_flight = FuturesUnordered::new();
-        let mut hold_negative = pin!(sleep(self.pace.respect));
+        let mut hold_negative = pin!(sleep(self.timeouts.negative_answer_grace));
         loop {
             // A negative answer is final once no earlier server can contradict it. Later servers are not queried.
             let negative = first_negative(outcomes);
@@ -138,21 +141,21 @@ impl Servers {
             }
             let next = order.get(started).filter(|_| negative.is_none());
             if let Some(server) = next {
-                in_flight.push(async move { (started, self.ask_one(server, query).await) });
+                in_flight.push(async move { (started, self.query_server(server, query).await) });
                 started += 1;
             }
             tokio::select! {
                 finished = in_flight.next() => {
                     let (index, outcome) = finished?;
-                    order[index].is_silent.store(false, Ordering::Relaxed);
+                    order[index].is_unresponsive.store(false, Ordering::Relaxed);
                     match outcome {
-                        Ok(Verdict::Answer(answer @ (Answer::Records(_) | Answer::Alias(_)))) => return Some(answer),
+                        Ok(DnsResponseClass::Answer(answer @ (ConclusiveDnsAnswer::Records(_) | ConclusiveDnsAnswer::Alias(_)))) => return Some(answer),
                         outcome => outcomes[index] = Some(outcome),
                     }
                 }
-                () = sleep(self.pace.patience), if next.is_some() => {
+                () = sleep(self.timeouts.failover_delay), if next.is_some() => {
                     for index in (0..started).filter(|index| outcomes[*index].is_none()) {
-                        order[index].is_silent.store(true, Ordering::Relaxed);
+                        order[index].is_unresponsive.store(true, Ordering::Relaxed);
                     }
                 }
                 () = &mut hold_negative, if negative.is_some() => return None,
@@ -161,41 +164,43 @@ impl Servers {
     }
 
     /// Queries one server, and queries it a second time, without EDNS, if it fails or is slow (RFC 6891, 6.2.2).
-    async fn ask_one(&self, server: &Server, query: &Query) -> Outcome {
+    async fn query_server(&self, server: &Server, query: &Query) -> Outcome {
         let send = async |extension| {
             let result = self.network.exchange(server.addr, self.transport, request(query, extension)).await;
             let outcome = classify(result, query.name(), query.query_type());
-            if extension == Extension::Plain && matches!(outcome, Ok(Verdict::Answer(_))) {
-                server.is_plain.store(true, Ordering::Relaxed);
+            if extension == EdnsMode::Plain && matches!(outcome, Ok(DnsResponseClass::Answer(_))) {
+                server.lacks_edns.store(true, Ordering::Relaxed);
             }
             outcome
         };
-        let first = if server.is_plain.load(Ordering::Relaxed) { Extension::Plain } else { Extension::Edns };
-        let mut second = pin!(send(Extension::Plain));
+        let first = if server.lacks_edns.load(Ordering::Relaxed) { EdnsMode::Plain } else { EdnsMode::Edns };
+        let mut second = pin!(send(EdnsMode::Plain));
         tokio::select! {
-            outcome = send(first) => if matches!(outcome, Ok(Verdict::Answer(_))) {
+            outcome = send(first) => if matches!(outcome, Ok(DnsResponseClass::Answer(_))) {
                 return outcome;
             },
-            outcome = async { sleep(self.pace.patience).await; second.as_mut().await } => return outcome,
+            outcome = async { sleep(self.timeouts.failover_delay).await; second.as_mut().await } => return outcome,
         }
         second.await
     }
 }
 
 /// Returns the index of the earliest server that gave a negative answer, and the kind of that answer.
-fn first_negative(outcomes: &[Option<Outcome>]) -> Option<(usize, Absence)> {
+fn first_negative(outcomes: &[Option<Outcome>]) -> Option<(usize, NegativeAnswerKind)> {
     outcomes.iter().enumerate().find_map(|(index, outcome)| match outcome {
-        Some(Ok(Verdict::Answer(Answer::Absent(absence)))) => Some((index, *absence)),
+        Some(Ok(DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(absence)))) => Some((index, *absence)),
         _ => None,
     })
 }
 
 /// Describes how a server failed, as a phrase that follows its address.
-fn complaint(outcome: Option<Outcome>) -> String {
+fn describe_io_error(outcome: Option<Outcome>) -> String {
     match outcome {
         None | Some(Err(NetError::Timeout)) => "did not respond".to_owned(),
-        Some(Ok(Verdict::Refusal(code))) => format!("returned {}", code_name(code)),
-        Some(Ok(Verdict::Empty | Verdict::Answer(_))) => "returned an empty response".to_owned(),
+        Some(Ok(DnsResponseClass::ErrorCode(code))) => format!("returned {}", code_name(code)),
+        Some(Ok(DnsResponseClass::Empty | DnsResponseClass::Answer(_))) => {
+            "returned an empty response".to_owned()
+        }
         Some(Err(NetError::Proto(error))) => format!("sent an invalid response: {error}"),
         Some(Err(NetError::Msg(phrase))) => phrase,
         Some(Err(error)) => format!("cannot be queried: {error}"),
@@ -217,7 +222,7 @@ fn code_name(code: ResponseCode) -> String {
 }
 
 /// Formats a name server's address as in its configuration, omitting the default port.
-fn shown(addr: SocketAddr) -> String {
+fn format_server_addr(addr: SocketAddr) -> String {
     if addr.port() == DNS_PORT { addr.ip().to_string() } else { addr.to_string() }
 }
 

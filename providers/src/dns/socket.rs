@@ -5,7 +5,7 @@
 //! - hickory discards an error response that omits the question, which is how unbound refuses a query (same test).
 //! - hickory fails on a datagram larger than the advertised size (`hickory_alone_misses_answers_of_a_single_server`).
 //! - hickory's configuration has no IPv6 zone, which a link-local name server needs
-//!   (`a_link_local_name_server_is_reached_through_its_interface` in `tests/dns/side_by_side.rs`).
+//!   (`link_local_name_server_is_reached_through_its_interface` in `tests/dns/side_by_side.rs`).
 
 use std::{
     io,

@@ -21,13 +21,13 @@ pub(crate) const SCHEMA: Schema =
 
 /// The validated values of a DNS spec.
 #[derive(Clone)]
-pub(crate) struct Records {
+pub(crate) struct DnsSourceSpec {
     /// The records that list the seeds.
     pub(crate) query: Query,
     /// The name server to query; `None` for the system's name servers.
     pub(crate) resolver: Option<Address>,
     /// Whether the search list applies to the name.
-    pub(crate) reading: Reading,
+    pub(crate) search_mode: DnsSearchMode,
 }
 
 /// The type and name of the DNS records that list the seeds.
@@ -48,7 +48,7 @@ impl Query {
     }
 
     /// Returns a query of the same type for another name.
-    pub(crate) fn at(&self, name: Name) -> Self {
+    pub(crate) fn with_name(&self, name: Name) -> Self {
         match self {
             Self::Service(_) => Self::Service(name),
             Self::Hosts(_, port) => Self::Hosts(name, *port),
@@ -58,16 +58,16 @@ impl Query {
 
 /// How a DNS name is interpreted with respect to the search list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reading {
+pub(crate) enum DnsSearchMode {
     /// The name ends with a dot, so it is fully qualified.
-    Complete,
+    FullyQualified,
     /// The name is treated as fully qualified, although the user may have expected the search list to apply.
-    AsItStands,
+    NoSearch,
     /// The system's search list is applied, as in the C library.
     Search,
 }
 
-impl Records {
+impl DnsSourceSpec {
     /// Parses and validates the values of a spec.
     pub(crate) fn read(mut keys: Keys) -> Result<Self, SpecError> {
         let text = keys.take_required("name", "name=_gossip._udp.example.com, or name=HOST port=PORT")?;
@@ -86,11 +86,11 @@ impl Records {
         let resolver = keys.take_optional("resolver");
         let resolver = resolver.map(|text| text.parse().map_err(|e| keys.bad_value("resolver", &text, e)));
         let resolver = resolver.transpose()?;
-        Ok(Self { query, resolver, reading: reading(&mut keys, &text)? })
+        Ok(Self { query, resolver, search_mode: parse_search_mode(&mut keys, &text)? })
     }
 }
 
-fn reading(keys: &mut Keys, name: &str) -> Result<Reading, SpecError> {
+fn parse_search_mode(keys: &mut Keys, name: &str) -> Result<DnsSearchMode, SpecError> {
     let search = keys.take_optional("search");
     let is_complete = name.ends_with('.');
     match search.as_deref() {
@@ -100,10 +100,10 @@ fn reading(keys: &mut Keys, name: &str) -> Result<Reading, SpecError> {
             );
             Err(keys.conflict(problem))
         }
-        Some("yes") => Ok(Reading::Search),
+        Some("yes") => Ok(DnsSearchMode::Search),
         Some(other) if other != "no" => Err(keys.bad_value("search", other, "is neither yes nor no")),
-        _ if is_complete => Ok(Reading::Complete),
-        _ => Ok(Reading::AsItStands),
+        _ if is_complete => Ok(DnsSearchMode::FullyQualified),
+        _ => Ok(DnsSearchMode::NoSearch),
     }
 }
 

@@ -69,7 +69,7 @@ pub enum GrammarFault {
 
 /// A syntax error and its position.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct FaultAt {
+pub(crate) struct SpecSyntaxError {
     /// The column, in characters from the start of the spec, starting at 1.
     pub(crate) column: usize,
     /// The syntax error.
@@ -77,30 +77,30 @@ pub(crate) struct FaultAt {
 }
 
 /// Parses pairs, in the order given. An empty text has none.
-pub(crate) fn parse(text: &str) -> Result<Vec<Pair>, FaultAt> {
-    let mut reader = Reader { text, chars: text.char_indices().peekable() };
+pub(crate) fn parse(text: &str) -> Result<Vec<Pair>, SpecSyntaxError> {
+    let mut reader = SpecLexer { text, chars: text.char_indices().peekable() };
     let mut pairs = Vec::new();
     let mut seen = BTreeSet::new();
-    while let Some((start, first)) = reader.skip_blanks() {
+    while let Some((start, first)) = reader.skip_whitespace() {
         if first == '=' {
             // `a=b=c` parses as the pair a=b and a stray `=c`: the value before the stray is the one to quote.
             let fault = match pairs.last() {
                 Some(Pair { key, .. }) => GrammarFault::EqualsInValue { key: key.clone() },
                 None => GrammarFault::MissingKey,
             };
-            return Err(reader.at(start, fault));
+            return Err(reader.error_at(start, fault));
         }
         let key = reader.read_word()?;
-        if !matches!(reader.skip_blanks(), Some((_, '='))) {
-            return Err(reader.at(start, GrammarFault::MissingEquals));
+        if !matches!(reader.skip_whitespace(), Some((_, '='))) {
+            return Err(reader.error_at(start, GrammarFault::MissingEquals));
         }
         reader.chars.next();
-        let value = match reader.skip_blanks() {
-            None | Some((_, '=')) => return Err(reader.at(start, GrammarFault::MissingValue { key })),
+        let value = match reader.skip_whitespace() {
+            None | Some((_, '=')) => return Err(reader.error_at(start, GrammarFault::MissingValue { key })),
             Some(_) => reader.read_word()?,
         };
         if !seen.insert(key.clone()) {
-            return Err(reader.at(start, GrammarFault::DuplicateKey { key }));
+            return Err(reader.error_at(start, GrammarFault::DuplicateKey { key }));
         }
         pairs.push(Pair { key, value });
     }
@@ -133,21 +133,21 @@ fn print_word(f: &mut impl fmt::Write, word: &str) -> fmt::Result {
     f.write_char('"')
 }
 
-struct Reader<'a> {
+struct SpecLexer<'a> {
     text: &'a str,
     chars: Peekable<CharIndices<'a>>,
 }
 
-impl Reader<'_> {
+impl SpecLexer<'_> {
     /// Skips whitespace, and returns the next character and its position without consuming it.
-    fn skip_blanks(&mut self) -> Option<(usize, char)> {
+    fn skip_whitespace(&mut self) -> Option<(usize, char)> {
         while self.chars.next_if(|(_, c)| c.is_whitespace()).is_some() {}
         self.chars.peek().copied()
     }
 
     /// Reads a quoted or unquoted key or value. As in go-discover, a quote inside an unquoted word is an ordinary
     /// character.
-    fn read_word(&mut self) -> Result<String, FaultAt> {
+    fn read_word(&mut self) -> Result<String, SpecSyntaxError> {
         if let Some((start, _)) = self.chars.next_if(|(_, c)| *c == '"') {
             return self.read_double_quoted(start);
         }
@@ -158,7 +158,7 @@ impl Reader<'_> {
                 match self.chars.next() {
                     Some((_, c)) if c == quote => return Ok(word),
                     Some((_, c)) => word.push(c),
-                    None => return Err(self.at(start, GrammarFault::UnbalancedQuote { quote })),
+                    None => return Err(self.error_at(start, GrammarFault::UnbalancedQuote { quote })),
                 }
             }
         }
@@ -169,25 +169,25 @@ impl Reader<'_> {
     }
 
     /// Reads up to the closing quote; `start` is the position of the opening one.
-    fn read_double_quoted(&mut self, start: usize) -> Result<String, FaultAt> {
+    fn read_double_quoted(&mut self, start: usize) -> Result<String, SpecSyntaxError> {
         let mut bytes = Vec::new();
         loop {
             match self.chars.next() {
                 Some((_, '"')) => {
-                    return String::from_utf8(bytes).map_err(|_| self.at(start, GrammarFault::NotText));
+                    return String::from_utf8(bytes).map_err(|_| self.error_at(start, GrammarFault::NotText));
                 }
                 Some((at, '\\')) => self.read_escape(at, &mut bytes)?,
                 Some((_, c)) => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
-                None => return Err(self.at(start, GrammarFault::UnbalancedQuote { quote: '"' })),
+                None => return Err(self.error_at(start, GrammarFault::UnbalancedQuote { quote: '"' })),
             }
         }
     }
 
     /// Reads the rest of an escape sequence, by the rules of Go's `strconv.Unquote`; `start` is the position of its
     /// backslash.
-    fn read_escape(&mut self, start: usize, bytes: &mut Vec<u8>) -> Result<(), FaultAt> {
+    fn read_escape(&mut self, start: usize, bytes: &mut Vec<u8>) -> Result<(), SpecSyntaxError> {
         let Some((_, c)) = self.chars.next() else {
-            return Err(self.at(start, GrammarFault::UnterminatedEscape));
+            return Err(self.error_at(start, GrammarFault::UnterminatedEscape));
         };
         let byte = match c {
             'a' => 0x07,
@@ -203,20 +203,27 @@ impl Reader<'_> {
             '0'..='7' => self.read_byte(start, u32::from(c) - u32::from('0'), 2, 8)?,
             'u' | 'U' => {
                 let code = self.read_digits(start, 0, if c == 'u' { 4 } else { 8 }, 16)?;
-                let c = char::from_u32(code).ok_or_else(|| self.at(start, GrammarFault::UnknownEscape))?;
+                let c =
+                    char::from_u32(code).ok_or_else(|| self.error_at(start, GrammarFault::UnknownEscape))?;
                 bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
                 return Ok(());
             }
-            _ => return Err(self.at(start, GrammarFault::UnknownEscape)),
+            _ => return Err(self.error_at(start, GrammarFault::UnknownEscape)),
         };
         bytes.push(byte);
         Ok(())
     }
 
     /// Reads `count` more digits after the digit `first`, and returns the byte that they encode.
-    fn read_byte(&mut self, start: usize, first: u32, count: usize, radix: u32) -> Result<u8, FaultAt> {
+    fn read_byte(
+        &mut self,
+        start: usize,
+        first: u32,
+        count: usize,
+        radix: u32,
+    ) -> Result<u8, SpecSyntaxError> {
         let number = self.read_digits(start, first, count, radix)?;
-        u8::try_from(number).map_err(|_| self.at(start, GrammarFault::UnknownEscape))
+        u8::try_from(number).map_err(|_| self.error_at(start, GrammarFault::UnknownEscape))
     }
 
     /// Reads exactly `count` digits and appends them to `number`.
@@ -226,18 +233,19 @@ impl Reader<'_> {
         mut number: u32,
         count: usize,
         radix: u32,
-    ) -> Result<u32, FaultAt> {
+    ) -> Result<u32, SpecSyntaxError> {
         for _ in 0..count {
-            let (_, c) = self.chars.next().ok_or_else(|| self.at(start, GrammarFault::UnterminatedEscape))?;
-            let digit = c.to_digit(radix).ok_or_else(|| self.at(start, GrammarFault::UnknownEscape))?;
+            let (_, c) =
+                self.chars.next().ok_or_else(|| self.error_at(start, GrammarFault::UnterminatedEscape))?;
+            let digit = c.to_digit(radix).ok_or_else(|| self.error_at(start, GrammarFault::UnknownEscape))?;
             number = number.wrapping_mul(radix) | digit;
         }
         Ok(number)
     }
 
     /// Builds the error for a fault that begins at this byte offset.
-    fn at(&self, byte: usize, fault: GrammarFault) -> FaultAt {
-        FaultAt { column: self.text[..byte].chars().count() + 1, fault }
+    fn error_at(&self, byte: usize, fault: GrammarFault) -> SpecSyntaxError {
+        SpecSyntaxError { column: self.text[..byte].chars().count() + 1, fault }
     }
 }
 
@@ -262,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn specs_of_go_discover_give_the_same_pairs() {
+    fn parses_go_discover_specs_identically() {
         assert_pairs("", &[]);
         assert_pairs("key=a", &[("key", "a")]);
         assert_pairs("key=a+b key2=c/d", &[("key", "a+b"), ("key2", "c/d")]);
@@ -277,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn blanks_and_single_quotes_that_go_discover_lacks() {
+    fn accepts_any_whitespace_and_single_quotes() {
         assert_pairs("a=1\n\tb=2\r\n", &[("a", "1"), ("b", "2")]);
         assert_pairs(r"a='x = \n' 'b c'=''", &[("a", r"x = \n"), ("b c", "")]);
         assert_pairs("a=O'Brien", &[("a", "O'Brien")]);
@@ -285,15 +293,14 @@ mod tests {
     }
 
     #[test]
-    fn escapes() {
+    fn decodes_escape_sequences() {
         assert_pairs(r#"a="\a\b\f\n\r\t\v\\\"""#, &[("a", "\u{7}\u{8}\u{c}\n\r\t\u{b}\\\"")]);
         assert_pairs(r#"a="\x41\101\u00fc\U0001F980\xc3\xbc""#, &[("a", "AAü🦀ü")]);
     }
 
     #[test]
-    fn faults_point_at_their_column() {
-        let assert_fault =
-            |text, sentence: &str| assert_eq!(outcome(text), Err(sentence.to_owned()), "{text}");
+    fn syntax_errors_report_their_column() {
+        let assert_fault = |text, message: &str| assert_eq!(outcome(text), Err(message.to_owned()), "{text}");
         assert_fault("provider=aws foo", &format!("14: {}", GrammarFault::MissingEquals));
         assert_fault("key key2", &format!("1: {}", GrammarFault::MissingEquals));
         assert_fault("=a", "1: `=` without a key before it: write KEY=VALUE");
@@ -315,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn no_fault_shows_a_value() {
+    fn syntax_errors_never_include_values() {
         for text in ["secret=\"hunter2", "secret=hunter2= ", "secret=x hunter2", "secret=\"hunter2\\q\""] {
             let fault = outcome(text).unwrap_err();
             assert!(!fault.contains("hunter2"), "{fault}");
@@ -335,7 +342,7 @@ mod tests {
         }
 
         #[test]
-        fn no_text_is_a_panic(text in any::<String>()) {
+        fn arbitrary_text_does_not_panic(text in any::<String>()) {
             let _ = outcome(&text);
         }
     }

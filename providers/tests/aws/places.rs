@@ -11,11 +11,11 @@ use std::{
 };
 
 use super::{
-    one_line,
-    world::{World, signer, sts},
+    single_error_line,
+    world::{AwsTestEnvironment, signer, sts},
 };
 use crate::{
-    aws::ONE,
+    aws::ONE_INSTANCE,
     aws_faults::error_document,
     black_hole::BlackHole,
     command::discover,
@@ -28,13 +28,13 @@ const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "AKIAENV"), ("AWS_SECRET_
 
 /// A test case: its name, its environment, the last octet of the address that the EC2 double returns for the expected
 /// credentials, and whether boto3 finds that address too.
-type Row<'a> = (&'a str, &'a [(&'a str, &'a str)], &'a str, bool);
+type CredentialTestCase<'a> = (&'a str, &'a [(&'a str, &'a str)], &'a str, bool);
 
 /// Creates a test environment whose home directory contains AWS configuration and credentials files.
-fn furnished(name: &str) -> World {
-    let world = World::new(name);
+fn environment_with_profiles(name: &str) -> AwsTestEnvironment {
+    let world = AwsTestEnvironment::new(name);
     let process = r#"sh -c 'echo "{\"Version\":1,\"AccessKeyId\":\"AKIAPROC\",\"SecretAccessKey\":\"s\"}"'"#;
-    world.file(
+    world.write_aws_file(
         "config",
         &format!(
             "[default]\nregion = eu-north-1\n[profile two]\nregion = eu-north-1\n\
@@ -44,15 +44,15 @@ fn furnished(name: &str) -> World {
         ),
     );
     let key = |id| format!("aws_access_key_id = {id}\naws_secret_access_key = s\n");
-    world.file("credentials", &format!("[default]\n{}[two]\n{}", key("AKIAFILE"), key("AKIATWO")));
+    world.write_aws_file("credentials", &format!("[default]\n{}[two]\n{}", key("AKIAFILE"), key("AKIATWO")));
     world
 }
 
 /// Checks that the provider and boto3 pick the same credentials and region. botocore treats an empty `AWS_REGION` as a
 /// region, unlike the provider, the Go SDKs and tools built on them, so those cases are not compared with boto3.
 #[test]
-fn found_where_aws_tools_find() {
-    let world = furnished("found");
+fn selects_same_credentials_and_region_as_boto3() {
+    let world = environment_with_profiles("found");
     let [id, secret] = KEYS;
     let region = ("AWS_REGION", "us-east-1");
     let old = ("AWS_DEFAULT_REGION", "us-east-1");
@@ -63,7 +63,7 @@ fn found_where_aws_tools_find() {
     let uri = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1");
     let metadata = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "$IMDS");
     let empty = |name: &'static str| (name, "");
-    let rows: [Row<'_>; 16] = [
+    let rows: [CredentialTestCase<'_>; 16] = [
         ("keys and region", &[id, secret, ("AWS_DEFAULT_REGION", "eu-west-3")], "1", true),
         ("keys, region of the profile", &[id, secret], "8", true),
         (
@@ -102,9 +102,9 @@ fn found_where_aws_tools_find() {
         ("the role of a command", &[("AWS_PROFILE", "both"), region], "4", true),
     ];
     for (row, environment, last, has_boto) in rows {
-        let ours = world.ask("", environment);
-        let boto = if has_boto { world.boto(environment) } else { "not asked".to_owned() };
-        println!("{row:45} provider {:?} {:?}, boto3 {boto}", ours.addrs, ours.complaints);
+        let ours = world.poll("", environment);
+        let boto = if has_boto { world.run_boto3(environment) } else { "not asked".to_owned() };
+        println!("{row:45} provider {:?} {:?}, boto3 {boto}", ours.addrs, ours.stderr_lines);
         assert_eq!(ours.addrs, [format!("10.0.0.{last}:7946")], "{row}: {ours:?}");
         if has_boto {
             assert_eq!(boto, format!("['10.0.0.{last}']"), "{row}");
@@ -113,36 +113,45 @@ fn found_where_aws_tools_find() {
 }
 
 /// Asserts that a poll fails with a one-line error that contains all of `words`.
-fn assert_says(world: &World, keys: &str, row: &[(&str, &str)], words: &[&str]) {
-    let output = world.ask(keys, row);
-    let line = one_line(&output, 4);
+fn assert_error_contains(world: &AwsTestEnvironment, keys: &str, row: &[(&str, &str)], words: &[&str]) {
+    let output = world.poll(keys, row);
+    let line = single_error_line(&output, 4);
     for word in words {
         assert!(line.contains(word), "{word}: {line}");
     }
-    assert!(output.took < Duration::from_secs(16), "{output:?}");
+    assert!(output.elapsed < Duration::from_secs(16), "{output:?}");
 }
 
 #[test]
-fn the_error_names_the_place() {
-    let world = World::new("named");
+fn error_names_the_credential_source() {
+    let world = AwsTestEnvironment::new("named");
     let [id, secret] = KEYS;
     let region = "region=us-east-1";
     let other = |half| format!("{half} is set, but the credentials are incomplete");
-    assert_says(&world, region, &[id], &[&other("AWS_ACCESS_KEY_ID"), "set AWS_SECRET_ACCESS_KEY too"]);
-    assert_says(&world, region, &[secret], &[&other("AWS_SECRET_ACCESS_KEY"), "set AWS_ACCESS_KEY_ID too"]);
+    assert_error_contains(
+        &world,
+        region,
+        &[id],
+        &[&other("AWS_ACCESS_KEY_ID"), "set AWS_SECRET_ACCESS_KEY too"],
+    );
+    assert_error_contains(
+        &world,
+        region,
+        &[secret],
+        &[&other("AWS_SECRET_ACCESS_KEY"), "set AWS_ACCESS_KEY_ID too"],
+    );
     let session = [("AWS_SESSION_TOKEN", "t")];
-    assert_says(&world, region, &session, &[&other("AWS_SESSION_TOKEN"), "AWS_ACCESS_KEY_ID and"]);
+    assert_error_contains(&world, region, &session, &[&other("AWS_SESSION_TOKEN"), "AWS_ACCESS_KEY_ID and"]);
     for bad in ["garbage value", "us-east-1 ", "us-east-1\n", "http://x/y", "us_east_1"] {
-        let sentence =
-            format!("AWS_REGION is {bad:?}, which is not a valid region: write one like us-east-1");
-        assert_says(&world, "", &[id, secret, ("AWS_REGION", bad)], &[&sentence]);
+        let message = format!("AWS_REGION is {bad:?}, which is not a valid region: write one like us-east-1");
+        assert_error_contains(&world, "", &[id, secret, ("AWS_REGION", bad)], &[&message]);
     }
     let token = ("AWS_WEB_IDENTITY_TOKEN_FILE", "$HOME/token");
     let arn = ("AWS_ROLE_ARN", "arn:aws:iam::1:role/r");
-    assert_says(&world, region, &[token], &["also needs a role: set AWS_ROLE_ARN"]);
+    assert_error_contains(&world, region, &[token], &["also needs a role: set AWS_ROLE_ARN"]);
     let closed = format!("http://127.0.0.1:{}", free_port());
     let gone = [token, arn, ("AWS_ENDPOINT_URL_STS", closed.as_str())];
-    assert_says(
+    assert_error_contains(
         &world,
         region,
         &gone,
@@ -151,34 +160,34 @@ fn the_error_names_the_place() {
     let refusing = HttpDouble::start(|_, _| {
         let text = "<ErrorResponse><Error><Code>AccessDenied</Code><Message>Not authorized to perform \
             sts:AssumeRoleWithWebIdentity</Message></Error></ErrorResponse>";
-        Reply::Answer(403, "", text.to_owned())
+        Reply::Response(403, "", text.to_owned())
     });
     let url = refusing.url();
     let refused = [token, arn, ("AWS_ENDPOINT_URL_STS", url.as_str())];
-    assert_says(
+    assert_error_contains(
         &world,
         region,
         &refused,
         &["refused the request", "Not authorized to perform sts:AssumeRoleWithWebIdentity"],
     );
-    let silent = HttpDouble::start(|_, _| Reply::Silence).url();
+    let silent = HttpDouble::start(|_, _| Reply::Hang).url();
     let silence = [token, arn, ("AWS_ENDPOINT_URL_STS", silent.as_str())];
-    let sentence = format!(
+    let message = format!(
         "STS at {silent}, called with the token from AWS_WEB_IDENTITY_TOKEN_FILE, returned no credentials within 8s"
     );
-    assert_says(&world, region, &silence, &[&sentence]);
+    assert_error_contains(&world, region, &silence, &[&message]);
     let container = [
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1"),
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "bad"),
     ];
     let place =
         format!("the container's credential service at {}/v1 returned no credentials", world.container.url());
-    assert_says(&world, region, &container, &[&place]);
+    assert_error_contains(&world, region, &container, &[&place]);
     let missing = [
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1"),
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "/no/such"),
     ];
-    assert_says(
+    assert_error_contains(
         &world,
         region,
         &missing,
@@ -187,17 +196,17 @@ fn the_error_names_the_place() {
 }
 
 #[test]
-fn the_error_names_the_file_and_the_command() {
-    let world = World::new("files");
+fn error_names_the_file_and_the_command() {
+    let world = AwsTestEnvironment::new("files");
     let broken = "the AWS configuration files cannot be parsed: error parsing ";
-    world.file("credentials", "[default\naws_access_key_id=A\n");
-    assert_says(&world, "", &[], &["add region=REGION", broken, ".aws/credentials on line 1"]);
-    assert_says(&world, "region=us-east-1", &[], &[broken, ".aws/credentials on line 1"]);
-    world.file("credentials", "");
-    world.file("config", "[profile x\nregion=us-east-1\n");
-    assert_says(&world, "", &KEYS, &[broken, ".aws/config on line 1"]);
+    world.write_aws_file("credentials", "[default\naws_access_key_id=A\n");
+    assert_error_contains(&world, "", &[], &["add region=REGION", broken, ".aws/credentials on line 1"]);
+    assert_error_contains(&world, "region=us-east-1", &[], &[broken, ".aws/credentials on line 1"]);
+    world.write_aws_file("credentials", "");
+    world.write_aws_file("config", "[profile x\nregion=us-east-1\n");
+    assert_error_contains(&world, "", &KEYS, &[broken, ".aws/config on line 1"]);
     let secret = "wJalrXUtnFEMI";
-    world.file(
+    world.write_aws_file(
         "config",
         &format!(
             "[profile p]\nregion=us-east-1\ncredential_process=echo {secret} >&2; exit 3\n\
@@ -205,11 +214,11 @@ fn the_error_names_the_file_and_the_command() {
              sso_account_id=1\nsso_role_name=r\n"
         ),
     );
-    let output = world.ask("profile=p", &[]);
-    let line = one_line(&output, 4);
+    let output = world.poll("profile=p", &[]);
+    let line = single_error_line(&output, 4);
     assert!(line.contains("the credential_process of the profile `p` failed (exit status: 3)"), "{line}");
     assert!(!line.contains(secret), "{line}");
-    assert_says(
+    assert_error_contains(
         &world,
         "profile=s",
         &[],
@@ -218,7 +227,7 @@ fn the_error_names_the_file_and_the_command() {
 }
 
 /// Returns the number of processes with the given command line.
-fn processes(words: &[&str]) -> usize {
+fn count_processes(words: &[&str]) -> usize {
     let line = words.join("\0");
     let entries = fs::read_dir("/proc").unwrap().map_while(Result::ok);
     let lines = entries.filter_map(|entry| fs::read(entry.path().join("cmdline")).ok());
@@ -226,17 +235,16 @@ fn processes(words: &[&str]) -> usize {
 }
 
 #[tokio::test]
-async fn a_credential_process_that_hangs_is_killed() {
-    let world = World::new("hanging");
+async fn hanging_credential_process_is_killed() {
+    let world = AwsTestEnvironment::new("hanging");
     let mark = format!("88{}", std::process::id());
     let command = format!("sleep {mark} & sleep {mark}; true");
-    world.file("config", &format!("[profile p]\nregion=us-east-1\ncredential_process={command}\n"));
-    let sentence =
-        "the credential_process of the profile `p` printed no credentials within 8s and was killed";
-    assert_says(&world, "profile=p", &[], &[sentence]);
+    world.write_aws_file("config", &format!("[profile p]\nregion=us-east-1\ncredential_process={command}\n"));
+    let message = "the credential_process of the profile `p` printed no credentials within 8s and was killed";
+    assert_error_contains(&world, "profile=p", &[], &[message]);
     // A killed process exits only when it is next scheduled.
     let gone = async {
-        while processes(&["sleep", &mark]) > 0 {
+        while count_processes(&["sleep", &mark]) > 0 {
             tokio::task::yield_now().await;
         }
     };
@@ -244,14 +252,14 @@ async fn a_credential_process_that_hangs_is_killed() {
 }
 
 #[test]
-fn the_error_names_the_proxy() {
-    let world = World::new("proxied");
-    let refusing = HttpDouble::start(|_, _| Reply::Answer(403, "", String::new())).url();
+fn error_names_the_proxy() {
+    let world = AwsTestEnvironment::new("proxied");
+    let refusing = HttpDouble::start(|_, _| Reply::Response(403, "", String::new())).url();
     let closed = format!("http://user:secret@127.0.0.1:{}", free_port());
     let [id, secret] = KEYS;
     for (proxy, host) in [(&refusing, &refusing[7..]), (&closed, closed.rsplit('@').next().unwrap())] {
         let row = [id, secret, ("HTTPS_PROXY", proxy.as_str()), ("NO_PROXY", "")];
-        let sentence = format!(
+        let message = format!(
             "EC2 cannot be reached through the proxy {host} of HTTPS_PROXY: check the proxy and NO_PROXY"
         );
         let environment = world.environment(&row);
@@ -259,24 +267,24 @@ fn the_error_names_the_proxy() {
             environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let output =
             discover("provider=aws tag.a=b region=us-east-1 endpoint=https://ec2.test", 1, &environment);
-        let line = one_line(&output, 4);
-        assert!(line.contains(&sentence) && !line.contains("user:secret"), "{line}");
+        let line = single_error_line(&output, 4);
+        assert!(line.contains(&message) && !line.contains("user:secret"), "{line}");
         // When the proxy is bypassed, the error comes from the endpoint and does not name the proxy.
         let direct = [id, secret, ("HTTPS_PROXY", proxy.as_str()), ("NO_PROXY", "127.0.0.1")];
-        assert_says(&world, "region=xx", &direct, &["AKIAENV-xx"]);
+        assert_error_contains(&world, "region=xx", &direct, &["AKIAENV-xx"]);
     }
 }
 
 /// Checks that only EC2 requests use the proxy, which could otherwise read the role's credentials or substitute its
 /// own.
 #[test]
-fn metadata_is_asked_past_the_proxy() {
-    let world = furnished("past");
+fn metadata_requests_bypass_the_proxy() {
+    let world = environment_with_profiles("past");
     let seen = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&seen);
     let proxy = HttpDouble::start(move |request, _| {
         counted.fetch_add(usize::from(!signer(request).starts_with("ASIA")), Ordering::SeqCst);
-        Reply::Answer(403, "", String::new())
+        Reply::Response(403, "", String::new())
     });
     let proxy = [("HTTP_PROXY", proxy.url()), ("NO_PROXY", String::new())];
     let [proxy, no_proxy] = proxy.each_ref().map(|(name, value)| (*name, value.as_str()));
@@ -288,15 +296,15 @@ fn metadata_is_asked_past_the_proxy() {
     let token = ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "token");
     for place in [&[metadata][..], &[region, container, token]] {
         let row = [&[proxy, no_proxy, no_config, no_credentials], place].concat();
-        assert_says(&world, "", &row, &["the answer is not from EC2", "a proxy in between"]);
+        assert_error_contains(&world, "", &row, &["the answer is not from EC2", "a proxy in between"]);
     }
     assert_eq!(seen.load(Ordering::SeqCst), 0, "requests without a signature by keys of a role");
 }
 
 /// Tests EC2 and STS over TLS with a certificate that the system does not trust.
 #[test]
-fn a_bundle_of_certificates() {
-    let world = World::new("bundle");
+fn custom_ca_bundle_applies_to_ec2_and_sts() {
+    let world = AwsTestEnvironment::new("bundle");
     let identity = Identity::new("bundle");
     let signers = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&signers);
@@ -304,7 +312,7 @@ fn a_bundle_of_certificates() {
         if signer(request).starts_with("ASIASTS") {
             counted.fetch_add(1, Ordering::SeqCst);
         }
-        Reply::Answer(200, "", ONE.to_owned())
+        Reply::Response(200, "", ONE_INSTANCE.to_owned())
     });
     let sts = HttpDouble::start_tls(&identity, |request, _| sts(request));
     let ask = |environment: &[(&str, &str)]| {
@@ -319,40 +327,44 @@ fn a_bundle_of_certificates() {
             environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         discover(&format!("provider=aws tag.a=b region=us-east-1 endpoint={}", ec2.url()), 1, &environment)
     };
-    assert!(one_line(&ask(&[]), 4).contains("invalid peer certificate"), "STS is asked first");
+    assert!(single_error_line(&ask(&[]), 4).contains("invalid peer certificate"), "STS is asked first");
     let bundle = [("AWS_CA_BUNDLE", identity.certificate.as_str())];
     assert_eq!(ask(&bundle).addrs, ["10.0.0.1:7946"]);
-    world.file("config", &format!("[default]\nca_bundle = {}\n", identity.certificate));
+    world.write_aws_file("config", &format!("[default]\nca_bundle = {}\n", identity.certificate));
     assert_eq!(ask(&[("AWS_CA_BUNDLE", "")]).addrs, ["10.0.0.1:7946"], "the profile's");
     assert_eq!(signers.load(Ordering::SeqCst), 2);
     let missing = ask(&[("AWS_CA_BUNDLE", "/no/such")]);
-    assert!(one_line(&missing, 4).contains("AWS_CA_BUNDLE: /no/such cannot be read"), "{missing:?}");
+    assert!(single_error_line(&missing, 4).contains("AWS_CA_BUNDLE: /no/such cannot be read"), "{missing:?}");
     let empty = ask(&[("AWS_CA_BUNDLE", "/dev/null")]);
-    assert!(one_line(&empty, 4).contains("AWS_CA_BUNDLE: /dev/null has no certificate in it"), "{empty:?}");
+    assert!(
+        single_error_line(&empty, 4).contains("AWS_CA_BUNDLE: /dev/null has no certificate in it"),
+        "{empty:?}"
+    );
 }
 
 /// Checks that the error names STS instead of EC2 when STS is unresponsive or unreachable, and that the poll has enough
 /// time to report it.
 #[tokio::test]
-async fn sts_behind_a_black_hole() {
-    let world = furnished("dark");
+async fn sts_timeout_is_attributed_to_sts() {
+    let world = environment_with_profiles("dark");
     let hole = BlackHole::open().await;
     let row = [("AWS_PROFILE", "role"), ("AWS_ENDPOINT_URL_STS", hole.url.as_str())];
     let place = format!("aws: STS at {}, called to assume the role of the profile `role`,", hole.url);
-    assert_says(&world, "", &row, &[&place]);
+    assert_error_contains(&world, "", &row, &[&place]);
 }
 
 /// Checks that clock skew is distinguished from a wrong key, using the `Date` header of EC2's response.
 #[test]
-fn a_clock_that_is_wrong() {
-    for (headers, sentence) in [
+fn distinguishes_clock_skew_from_wrong_key() {
+    for (headers, message) in [
         ("Date: Thu, 01 Jan 2099 00:00:00 GMT\r\n", "min behind EC2's: set it (NTP) (AuthFailure"),
         ("Date: Sat, 01 Jan 2000 00:00:00 GMT\r\n", "min ahead of EC2's: set it (NTP) (AuthFailure"),
         ("", "check access key, secret and session token, and this host's clock (AuthFailure"),
     ] {
-        let ec2 = HttpDouble::start(move |_, _| Reply::Answer(401, headers, error_document("AuthFailure")));
-        let spec = format!("provider=aws tag.a=b endpoint={} {}", ec2.url(), crate::aws::KEYS);
+        let ec2 = HttpDouble::start(move |_, _| Reply::Response(401, headers, error_document("AuthFailure")));
+        let spec =
+            format!("provider=aws tag.a=b endpoint={} {}", ec2.url(), crate::aws::REGION_AND_CREDENTIALS);
         let output = discover(&spec, 1, &[]);
-        assert!(one_line(&output, 4).contains(sentence), "{output:?}");
+        assert!(single_error_line(&output, 4).contains(message), "{output:?}");
     }
 }

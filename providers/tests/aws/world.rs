@@ -4,7 +4,7 @@
 use std::{fs, process::Command};
 
 use crate::{
-    aws::ONE,
+    aws::ONE_INSTANCE,
     aws_faults::error_document,
     command::{Output, discover},
     http_double::{HttpDouble, Reply, Request},
@@ -18,7 +18,7 @@ const BOTO: &str = "import boto3\nc = boto3.client('ec2')\nprint([i['PrivateIpAd
     c.describe_instances()['Reservations'] for i in r['Instances']])";
 
 /// Doubles of all credential sources, and a home directory for configuration files.
-pub(super) struct World {
+pub(super) struct AwsTestEnvironment {
     pub(super) home: String,
     ec2: HttpDouble,
     sts: HttpDouble,
@@ -39,10 +39,10 @@ pub(super) fn sts(request: &Request) -> Reply {
     let credentials = "<Credentials><AccessKeyId>ASIASTS</AccessKeyId><SecretAccessKey>s</SecretAccessKey>\
         <SessionToken>t</SessionToken><Expiration>2099-01-01T00:00:00Z</Expiration></Credentials>";
     let body = format!("<{kind}Response><{kind}Result>{credentials}</{kind}Result></{kind}Response>");
-    Reply::Answer(200, "", body)
+    Reply::Response(200, "", body)
 }
 
-impl World {
+impl AwsTestEnvironment {
     /// Starts the doubles, and makes an empty home.
     pub(super) fn new(name: &str) -> Self {
         let home = format!("{}/home-{name}-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
@@ -59,18 +59,18 @@ impl World {
                 "ASIAROLE us-east-1" => "6",
                 "AKIAPROC us-east-1" => "7",
                 "AKIAENV eu-north-1" => "8",
-                other => return Reply::Answer(400, "", error_document(&other.replace(' ', "-"))),
+                other => return Reply::Response(400, "", error_document(&other.replace(' ', "-"))),
             };
-            Reply::Answer(200, "", ONE.replace("10.0.0.1", &format!("10.0.0.{last}")))
+            Reply::Response(200, "", ONE_INSTANCE.replace("10.0.0.1", &format!("10.0.0.{last}")))
         });
         let container = HttpDouble::start(|request, _| {
             match request.header("authorization") {
-            Some("token") => Reply::Answer(
+            Some("token") => Reply::Response(
                 200,
                 "",
                 r#"{"AccessKeyId":"ASIACONT","SecretAccessKey":"s","Token":"t","Expiration":"2099-01-01T00:00:00Z"}"#.to_owned(),
             ),
-            _ => Reply::Answer(401, "", "{}".to_owned()),
+            _ => Reply::Response(401, "", "{}".to_owned()),
         }
         });
         Self {
@@ -83,7 +83,7 @@ impl World {
     }
 
     /// Writes a shared AWS configuration file into the home directory.
-    pub(super) fn file(&self, name: &str, text: &str) {
+    pub(super) fn write_aws_file(&self, name: &str, text: &str) {
         fs::write(format!("{}/.aws/{name}", self.home), text).unwrap();
     }
 
@@ -113,7 +113,7 @@ impl World {
     }
 
     /// Queries EC2 with boto3, and returns its output or the last line of its error.
-    pub(super) fn boto(&self, row: &[(&str, &str)]) -> String {
+    pub(super) fn run_boto3(&self, row: &[(&str, &str)]) -> String {
         let output = Command::new(program("python"))
             .args(["-c", BOTO])
             .env_clear()
@@ -129,7 +129,7 @@ impl World {
     }
 
     /// Polls with these keys in the spec.
-    pub(super) fn ask(&self, keys: &str, row: &[(&str, &str)]) -> Output {
+    pub(super) fn poll(&self, keys: &str, row: &[(&str, &str)]) -> Output {
         let environment = self.environment(row);
         let environment: Vec<_> =
             environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();

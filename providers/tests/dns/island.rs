@@ -26,7 +26,7 @@ const ZONE: &str = "$ORIGIN svc.test.\n$TTL 60\n@ SOA ns root 1 3600 600 86400 5
     _c._udp SRV 1 0 7001 a\n_c._udp SRV 2 0 7002 b\na A 10.0.0.1\nb A 10.0.0.2\nm A 10.0.0.1\nm A 10.0.0.2\n";
 
 /// A zone that delegates `svc.test` to another name server.
-const REFERRING: &str =
+const DELEGATING_ZONE: &str =
     "$ORIGIN test.\n$TTL 60\n@ SOA ns.other. root 1 3600 600 86400 5\n@ NS ns.other.\nsvc NS ns.other.\n";
 
 const KNOT: &str = "server:\n  rundir: \"DIR\"\n  listen: 127.0.0.11@53\nlog:\n  - target: stderr\n    any: info\n\
@@ -46,13 +46,13 @@ const NAMED: &str = "options { directory \"DIR\"; pid-file none; session-keyfile
     view referring { match-destinations { 127.0.0.19; }; zone test { type primary; file \"DIR/test.zone\"; }; };\n";
 
 /// A running network with its servers.
-pub(crate) struct Island {
+pub(crate) struct IsolatedDnsNetwork {
     root: Daemon,
     dir: PathBuf,
     servers: Vec<Daemon>,
 }
 
-impl Island {
+impl IsolatedDnsNetwork {
     /// Starts all servers.
     pub(crate) fn start() -> Self {
         let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("island-{}", free_port()));
@@ -64,7 +64,7 @@ impl Island {
         };
         file("resolv.conf", "");
         file("svc.zone", ZONE);
-        file("test.zone", REFERRING);
+        file("test.zone", DELEGATING_ZONE);
         let unbound = |name, modules, interfaces: &str| {
             file(name, &UNBOUND.replace("MODULES", modules).replace("INTERFACES", interfaces))
         };
@@ -156,12 +156,12 @@ impl Island {
     }
 
     /// Writes `/etc/resolv.conf`.
-    pub(crate) fn resolv_conf(&self, text: &str) {
+    pub(crate) fn write_resolv_conf(&self, text: &str) {
         fs::write(self.dir.join("resolv.conf"), text).unwrap();
     }
 
     /// Returns the addresses that the C library resolves `name` to.
-    pub(crate) fn c_library(&self, name: &str) -> Vec<IpAddr> {
+    pub(crate) fn resolve_with_libc(&self, name: &str) -> Vec<IpAddr> {
         let output = self.enter("getent").args(["ahosts", name]).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
         let lines = text.lines().filter(|line| line.contains("STREAM"));
@@ -172,14 +172,14 @@ impl Island {
     }
 
     /// Runs the provider for `spec` and returns its output lines: addresses, warnings or errors.
-    pub(crate) fn provider(&self, spec: &str) -> Vec<String> {
+    pub(crate) fn run_provider(&self, spec: &str) -> Vec<String> {
         let output = self.enter(example().to_str().unwrap()).arg(spec).output().unwrap();
         let bytes = [output.stdout, output.stderr].concat();
         String::from_utf8(bytes).unwrap().lines().map(str::to_owned).collect()
     }
 }
 
-impl Drop for Island {
+impl Drop for IsolatedDnsNetwork {
     fn drop(&mut self) {
         self.servers.clear();
         let _ = fs::remove_dir_all(&self.dir);

@@ -3,9 +3,9 @@
 
 use std::net::IpAddr;
 
-use super::island::Island;
+use super::island::IsolatedDnsNetwork;
 
-/// The name servers' addresses, keyed by a label for their behaviour. [`Island`] starts them.
+/// The name servers' addresses, keyed by a label for their behaviour. [`IsolatedDnsNetwork`] starts them.
 const SERVERS: &[(&str, &str)] = &[
     ("good", "127.0.0.11"),      // knot, which has the zone
     ("bogus", "127.0.0.12"),     // unbound, which returns SERVFAIL: its trust anchor does not match
@@ -20,7 +20,7 @@ const SERVERS: &[(&str, &str)] = &[
 ];
 
 /// Lists of name servers with which the C library resolves the name.
-const ROWS: &[&str] = &[
+const SERVER_COMBINATIONS: &[&str] = &[
     "good",
     "cache",
     "recursive",
@@ -49,14 +49,14 @@ fn resolv_conf(row: &str) -> String {
 }
 
 #[test]
-fn what_the_c_library_finds_is_found() {
-    let island = Island::start();
+fn resolves_whenever_libc_does() {
+    let island = IsolatedDnsNetwork::start();
     let members: [IpAddr; 2] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().unwrap());
-    for row in ROWS {
-        island.resolv_conf(&resolv_conf(row));
-        let hosts = island.provider("provider=dns name=m.svc.test");
-        let service = island.provider("provider=dns name=_c._udp.svc.test");
-        let c_library = island.c_library("m.svc.test");
+    for row in SERVER_COMBINATIONS {
+        island.write_resolv_conf(&resolv_conf(row));
+        let hosts = island.run_provider("provider=dns name=m.svc.test");
+        let service = island.run_provider("provider=dns name=_c._udp.svc.test");
+        let c_library = island.resolve_with_libc("m.svc.test");
         println!("{row:24} hosts {hosts:?}, service {service:?}, C library {c_library:?}");
         assert_eq!(c_library, members, "{row}");
         assert_eq!(hosts, ["10.0.0.1:7946", "10.0.0.2:7946"], "{row}");
@@ -65,44 +65,44 @@ fn what_the_c_library_finds_is_found() {
 }
 
 #[test]
-fn a_search_list_is_tried_on_request() {
-    let island = Island::start();
+fn search_list_is_used_only_if_enabled() {
+    let island = IsolatedDnsNetwork::start();
     let members: [IpAddr; 2] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().unwrap());
     for (search, ndots) in [("svc.test", 1), ("x.svc.test svc.test", 5)] {
-        island.resolv_conf(&format!("nameserver 127.0.0.11\nsearch {search}\noptions ndots:{ndots}\n"));
-        assert_eq!(island.c_library("m"), members, "{search}");
-        let found = island.provider("provider=dns name=m search=yes");
+        island.write_resolv_conf(&format!("nameserver 127.0.0.11\nsearch {search}\noptions ndots:{ndots}\n"));
+        assert_eq!(island.resolve_with_libc("m"), members, "{search}");
+        let found = island.run_provider("provider=dns name=m search=yes");
         assert_eq!(found, ["10.0.0.1:7946", "10.0.0.2:7946"], "{search}");
-        let service = island.provider("provider=dns name=_c._udp search=yes");
+        let service = island.run_provider("provider=dns name=_c._udp search=yes");
         assert_eq!(service, ["10.0.0.1:7001", "10.0.0.2:7002"], "{search}");
-        let [error] = &island.provider("provider=dns name=m")[..] else { panic!("more than a line") };
+        let [error] = &island.run_provider("provider=dns name=m")[..] else { panic!("more than a line") };
         assert!(error.contains("returned REFUSED"), "{error}");
     }
 }
 
 /// Checks that the error names each server and how it failed.
 #[test]
-fn the_error_says_whose_fault_it_is() {
-    let island = Island::start();
-    island.resolv_conf(&resolv_conf("bogus foreign closed"));
-    let sentence = "error: dns: no name server answers for m.svc.test.: 127.0.0.12 returned SERVFAIL, \
+fn error_names_each_failing_name_server() {
+    let island = IsolatedDnsNetwork::start();
+    island.write_resolv_conf(&resolv_conf("bogus foreign closed"));
+    let message = "error: dns: no name server answers for m.svc.test.: 127.0.0.12 returned SERVFAIL, \
         127.0.0.18 returned REFUSED, 127.0.0.99 is not a name server: the port is closed";
-    assert_eq!(island.provider("provider=dns name=m.svc.test"), [sentence]);
+    assert_eq!(island.run_provider("provider=dns name=m.svc.test"), [message]);
     // Without a `nameserver` line, the local host is queried, as the C library does.
-    island.resolv_conf("");
-    let sentence = "error: dns: no name server answers for m.svc.test.: 127.0.0.1 is not a name server: the port is closed";
-    assert_eq!(island.provider("provider=dns name=m.svc.test"), [sentence]);
+    island.write_resolv_conf("");
+    let message = "error: dns: no name server answers for m.svc.test.: 127.0.0.1 is not a name server: the port is closed";
+    assert_eq!(island.run_provider("provider=dns name=m.svc.test"), [message]);
 }
 
 #[test]
-fn a_link_local_name_server_is_reached_through_its_interface() {
-    let mut island = Island::start();
+fn link_local_name_server_is_reached_through_its_interface() {
+    let mut island = IsolatedDnsNetwork::start();
     island.serve_link_local();
     for options in ["", "options use-vc\n"] {
-        island.resolv_conf(&format!("nameserver fe80::53%black-hole\n{options}"));
-        assert_eq!(island.c_library("m.svc.test").len(), 2, "{options}");
+        island.write_resolv_conf(&format!("nameserver fe80::53%black-hole\n{options}"));
+        assert_eq!(island.resolve_with_libc("m.svc.test").len(), 2, "{options}");
         assert_eq!(
-            island.provider("provider=dns name=m.svc.test"),
+            island.run_provider("provider=dns name=m.svc.test"),
             ["10.0.0.1:7946", "10.0.0.2:7946"],
             "{options}"
         );

@@ -9,7 +9,7 @@ use crate::{
     },
     bootstrap::Voter,
     node::NodeId,
-    servers::{Seen, ServerHealth},
+    servers::{PolledServerStatus, ServerHealth},
     snapshot::Snapshot,
 };
 
@@ -32,7 +32,7 @@ impl Observations<'_> {
     }
 
     /// Returns the local server's view of the cluster, if its last poll succeeded.
-    pub(super) fn server_view(&self) -> Option<&Seen> {
+    pub(super) fn server_view(&self) -> Option<&PolledServerStatus> {
         self.snapshot.server.as_deref().filter(|seen| seen.answers)
     }
 

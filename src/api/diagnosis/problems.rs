@@ -183,12 +183,12 @@ fn voter_problem(snapshot: &Snapshot, voter: &VoterStatus, voters: &[VoterStatus
 
 /// Returns the problems that only this agent knows: its decision's reasons and its driver's findings.
 fn local_problems(observations: Observations<'_>, phase: Phase) -> Vec<StatusProblem> {
-    let Snapshot { founding, server, about, .. } = observations.snapshot;
+    let Snapshot { founding: bootstrap, server, about, .. } = observations.snapshot;
     let me = own_name(observations.snapshot);
-    let waits = founding.decision.reasons();
+    let waits = bootstrap.decision.reasons();
     let mut reasons: Vec<&Reason> = waits.iter().filter(|_| phase != Phase::DiscoveryOnly).collect();
-    reasons.extend(&founding.remarks);
-    reasons.extend(founding.fault.iter().filter(|fault| !reasons.contains(fault)).collect::<Vec<_>>());
+    reasons.extend(&bootstrap.remarks);
+    reasons.extend(bootstrap.fault.iter().filter(|fault| !reasons.contains(fault)).collect::<Vec<_>>());
     // Data loss is already listed with the voter, in the words that the other agents use.
     let is_listed = observations.data_lost.contains(&about.id);
     reasons.retain(|reason| !(is_listed && matches!(reason, Reason::ServerStateLost { .. })));
@@ -196,8 +196,8 @@ fn local_problems(observations: Observations<'_>, phase: Phase) -> Vec<StatusPro
     let Some(seen) = server else { return problems };
     // A server that must wait or has yet to start is expected not to respond.
     if seen.answers || waits.is_empty() && phase != Phase::Forming {
-        let troubles = seen.troubles.iter().map(|trouble| format!("local server: {trouble}"));
-        problems.extend(troubles.map(|trouble| StatusProblem::new("local_server", Some(&me), trouble, None)));
+        let troubles = seen.troubles.iter().map(|problem| format!("local server: {problem}"));
+        problems.extend(troubles.map(|problem| StatusProblem::new("local_server", Some(&me), problem, None)));
     }
     problems.extend(observations.server_health.replication_pending.iter().map(|detail| {
         StatusProblem::new(

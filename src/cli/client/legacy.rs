@@ -14,7 +14,7 @@ const OPTIONAL_FIELDS: [&str; 4] = ["begun", "group", "starts", "unwritten"];
 
 /// Returns the request without the part that the agent rejected in `detail`, or `None` if removing it would change the
 /// meaning.
-pub(super) fn reduce(path: &str, body: &Bytes, detail: &str) -> Option<(String, Bytes)> {
+pub(super) fn strip_unsupported(path: &str, body: &Bytes, detail: &str) -> Option<(String, Bytes)> {
     let (route, query) = path.split_once('?').unwrap_or((path, ""));
     let rejected = |prefix| Some(detail.split_once(prefix)?.1.split_once('`')?.0);
     if rejected("unknown query key `")
@@ -33,7 +33,7 @@ pub(super) fn reduce(path: &str, body: &Bytes, detail: &str) -> Option<(String, 
 }
 
 /// Reads a response after adding the required fields that the first release did not have.
-pub(super) fn read<T: DeserializeOwned>(path: &str, body: &[u8]) -> Option<T> {
+pub(super) fn parse_with_defaults<T: DeserializeOwned>(path: &str, body: &[u8]) -> Option<T> {
     let defaults = match path {
         "/v1/info" => json!({
             "config": {"replace_failed": "never", "reap_failed": "", "reap_left": "", "on": []},
@@ -44,15 +44,15 @@ pub(super) fn read<T: DeserializeOwned>(path: &str, body: &[u8]) -> Option<T> {
         _ => return None,
     };
     let mut response = serde_json::from_slice(body).ok()?;
-    fill(&mut response, defaults);
+    insert_defaults(&mut response, defaults);
     serde_json::from_value(response).ok()
 }
 
-fn fill(value: &mut Value, defaults: Value) {
+fn insert_defaults(value: &mut Value, defaults: Value) {
     let (Value::Object(fields), Value::Object(defaults)) = (value, defaults) else { return };
     for (name, default) in defaults {
         match fields.get_mut(&name) {
-            Some(inner) => fill(inner, default),
+            Some(inner) => insert_defaults(inner, default),
             None => _ = fields.insert(name, default),
         }
     }
@@ -63,8 +63,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_never_reduced_to_one_with_another_meaning() {
-        let reduced = |path: &str, body: &'static str, detail: &str| reduce(path, &body.into(), detail);
+    fn stripping_unsupported_parts_never_changes_request_meaning() {
+        let reduced =
+            |path: &str, body: &'static str, detail: &str| strip_unsupported(path, &body.into(), detail);
         let adopt = "cannot read the body: unknown field `adopt`, expected one of `cluster_id`, `voters`";
         let path = "/v1/bootstrap/established";
         assert_eq!(reduced(path, r#"{"adopt":false}"#, adopt), Some((path.to_owned(), "{}".into())));

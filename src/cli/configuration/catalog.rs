@@ -40,7 +40,7 @@ impl Template {
         }
     }
 
-    pub(super) fn makes_file(&self) -> bool {
+    pub(super) fn generates_file(&self) -> bool {
         match self {
             Self::BuiltIn(template) => template.output.is_some(),
             Self::File(_) => true,
@@ -52,7 +52,8 @@ impl Template {
         Ok(match self {
             Self::BuiltIn(template) => (format!("the {} template", template.name), template.text.to_owned()),
             Self::File(path) => {
-                let text = text::read(path, file::LIMIT).map_err(file::at("cannot read", path))?;
+                let text = text::read(path, file::MAX_CONFIG_FILE_BYTES)
+                    .map_err(file::map_file_error("cannot read", path))?;
                 (path.display().to_string(), text)
             }
         })

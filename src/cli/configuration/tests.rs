@@ -13,8 +13,8 @@ const CLUSTER: &str = "--name=a --initial-advertise-peer-urls=http://10.0.0.1:23
 const QUORUM_PEER: &str = "java -cp zk.jar org.apache.zookeeper.server.quorum.QuorumPeerMain";
 
 #[test]
-fn etcd_gets_a_private_merged_file_in_every_spelling() {
-    let host = Host::new(Kind::Etcd);
+fn etcd_merges_config_file_privately_however_it_is_specified() {
+    let host = ServerConfigFixture::new(Kind::Etcd);
     let own = "name: x\nlisten-peer-urls: https://0.0.0.0:2380\nlisten-client-urls: http://[::1]:2379,https://[::]:2379\n";
     for (command, expected) in [
         ("etcd --config-file ~/own", "etcd --config-file "),
@@ -41,8 +41,8 @@ fn etcd_gets_a_private_merged_file_in_every_spelling() {
 }
 
 #[test]
-fn etcd_gets_its_flags_through_wrappers() {
-    let host = Host::new(Kind::Etcd);
+fn etcd_flags_pass_through_wrappers() {
+    let host = ServerConfigFixture::new(Kind::Etcd);
     for (command, expected) in [
         ("env ETCD_NAME=x ETCD_DATA_DIR=~/data/ etcd", "env ETCD_DATA_DIR=~/data/ etcd"),
         ("sh -ec 'ulimit -n 9999; exec etcd \"$@\"'", "sh -ec ulimit -n 9999; exec etcd \"$@\" sh"),
@@ -54,8 +54,8 @@ fn etcd_gets_its_flags_through_wrappers() {
 }
 
 #[test]
-fn etcd_directories_follow_its_precedence() {
-    let host = Host::new(Kind::Etcd);
+fn etcd_directories_follow_etcd_precedence() {
+    let host = ServerConfigFixture::new(Kind::Etcd);
     for (command, data, wal) in [
         ("etcd --data-dir /a -data-dir=/b --wal-dir /w", "/b", Some("/w")),
         ("ETCD_DATA_DIR=/e ETCD_WAL_DIR=/w etcd", "/e", Some("/w")),
@@ -69,9 +69,9 @@ fn etcd_directories_follow_its_precedence() {
 }
 
 #[test]
-fn etcd_contradictions_are_refused_by_name() {
+fn etcd_conflicting_setting_is_rejected_and_named() {
     let file = "etcd --config-file ~/own";
-    Host::new(Kind::Etcd).refuses(&[
+    ServerConfigFixture::new(Kind::Etcd).assert_rejects(&[
         (file, "data-dir: /other", "`data-dir` in ~/own is \"/other\""),
         (file, "Force-New-Cluster: yes", "`force-new-cluster` in ~/own"),
         (file, "discovery-srv: example.com", "`discovery-srv` in ~/own"),
@@ -89,18 +89,18 @@ fn etcd_contradictions_are_refused_by_name() {
 
 #[test]
 fn etcd_with_data_resumes_despite_its_original_bootstrap_settings() {
-    let mut host = Host::new(Kind::Etcd);
+    let mut host = ServerConfigFixture::new(Kind::Etcd);
     host.has_data = true;
     host.start("etcd --config-file ~/own", "discovery-srv: example.com\ninitial-cluster: x=http://x:1\n");
     let merged = host.read("data/.chronik-etcd.yml");
     assert!(!merged.contains("discovery") && merged.contains("state: \"existing\""), "{merged}");
     assert!(host.start("etcd --discovery-srv example.com", "").ends_with(" --discovery-srv="));
-    host.refuses(&[("ETCD_FORCE_NEW_CLUSTER=1 etcd", "", "ETCD_FORCE_NEW_CLUSTER")]);
+    host.assert_rejects(&[("ETCD_FORCE_NEW_CLUSTER=1 etcd", "", "ETCD_FORCE_NEW_CLUSTER")]);
 }
 
 #[test]
-fn nats_reads_both_files() {
-    let (host, file) = (Host::new(Kind::Nats), "nats-server -c ~/own");
+fn nats_includes_generated_and_user_files() {
+    let (host, file) = (ServerConfigFixture::new(Kind::Nats), "nats-server -c ~/own");
     assert_eq!(host.start("nats-server -js", ""), "nats-server -js --config ~/data/nats.conf");
     assert_eq!(host.start(file, "include data/nats.conf\nD = '~/data'\njetstream: {store_dir: $D}"), file);
     let own =
@@ -110,7 +110,7 @@ fn nats_reads_both_files() {
         host.read("data/nats.conf.merged").replace("../", ""),
         "include \"..~/data/nats.conf\"\ninclude \"..~/own\"\n"
     );
-    host.refuses(&[
+    host.assert_rejects(&[
         (file, "host: 127.0.0.1\nport: 4222", "`host` in ~/own"),
         (file, "include data/nats.conf\njetstream { max_mem: 1G }", "`jetstream` in ~/own replaces"),
         (file, "cluster { name: other, routes: [nats://x:1] }", "`cluster.name` in ~/own"),
@@ -125,9 +125,9 @@ fn nats_reads_both_files() {
 }
 
 #[test]
-fn redis_starts_from_a_merged_file_that_it_then_owns() {
-    let (mut host, file) = (Host::new(Kind::Redis), "redis-server ~/own");
-    host.refuses(&[
+fn redis_merged_file_is_kept_once_server_has_data() {
+    let (mut host, file) = (ServerConfigFixture::new(Kind::Redis), "redis-server ~/own");
+    host.assert_rejects(&[
         (file, "dir /other", "`dir` in ~/own"),
         (file, "SLAVEOF x 1", "`SLAVEOF` in ~/own"),
         (file, "requirepass other", "`requirepass` in ~/own differs"),
@@ -146,14 +146,14 @@ fn redis_starts_from_a_merged_file_that_it_then_owns() {
     host.has_data = true;
     assert_eq!(host.start(file, "maxmemory 2gb"), "redis-server ~/data/redis.conf");
     assert_eq!(host.read("data/redis.conf"), merged);
-    host.refuses(&[("redis-server ~/own --replicaof x 1", "", "--replicaof")]);
+    host.assert_rejects(&[("redis-server ~/own --replicaof x 1", "", "--replicaof")]);
     fs::write(host.dir.join("data/redis.conf"), "appendonly yes").unwrap();
     assert_eq!(host.start(file, "port 7000"), file, "a server that predates merging keeps its own file");
 }
 
 #[test]
-fn zookeeper_starts_from_a_merged_file() {
-    let (mut host, file) = (Host::new(Kind::ZooKeeper), "zkServer.sh start-foreground ~/own");
+fn zookeeper_starts_from_merged_file() {
+    let (mut host, file) = (ServerConfigFixture::new(Kind::ZooKeeper), "zkServer.sh start-foreground ~/own");
     assert_eq!(host.start(QUORUM_PEER, ""), format!("{QUORUM_PEER} ~/data/zoo.cfg"));
     let own = "tickTime : 500\nclientPort=2379\n4lw.commands.whitelist=ruok,\\\n  mntr";
     assert_eq!(host.start(file, own), "zkServer.sh start-foreground ~/data/zoo.cfg");
@@ -161,7 +161,7 @@ fn zookeeper_starts_from_a_merged_file() {
     for part in ["\ntickTime=500\n", "whitelist=ruok,mntr,srvr,conf", "\nserver.2=10.0.0.2:"] {
         assert!(merged.contains(part), "{part} is not in {merged}");
     }
-    host.refuses(&[
+    host.assert_rejects(&[
         (&format!("{QUORUM_PEER} ~/own"), "dataDir=/other", "`dataDir` in ~/own"),
         ("zkServer.sh --config ~ start-foreground own", "server.1=x:1:2", "`server.1` in ~/own"),
         (file, "reconfigEnabled=false", "`reconfigEnabled` in ~/own"),
@@ -170,14 +170,14 @@ fn zookeeper_starts_from_a_merged_file() {
     host.has_data = true;
     assert_eq!(host.start(file, "dataDir=~/data\nserver.1=x:1:2"), file);
     let own = "dataLogDir=~/log\nserver.1=x:1:2";
-    host.refuses(&[(file, own, "`dataLogDir` in ~/own")]);
+    host.assert_rejects(&[(file, own, "`dataLogDir` in ~/own")]);
     fs::create_dir_all(host.dir.join("log/version-2")).unwrap();
     assert_eq!(host.start(file, own), file);
 }
 
 #[test]
-fn rabbitmq_follows_its_environment_file_and_conf_d() {
-    let host = Host::new(Kind::RabbitMq);
+fn rabbitmq_env_file_and_conf_d_are_checked() {
+    let host = ServerConfigFixture::new(Kind::RabbitMq);
     let file = "RABBITMQ_CONF_ENV_FILE=~/own rabbitmq-server";
     fs::write(
         host.dir.join("main.conf"),
@@ -190,7 +190,7 @@ fn rabbitmq_follows_its_environment_file_and_conf_d() {
         merged.starts_with("listeners.tcp = none\n# Cluster") && !merged.contains("tcp.default"),
         "{merged}"
     );
-    host.refuses(&[
+    host.assert_rejects(&[
         (file, "export RABBITMQ_NODENAME='rabbit@x'", "`RABBITMQ_NODENAME` in ~/own"),
         (file, "MNESIA_DIR=/other", "`MNESIA_DIR` in ~/own"),
         (file, "RABBITMQ_CONFIG_FILE=~/main", "`RABBITMQ_CONFIG_FILE` in ~/own"),
@@ -204,7 +204,7 @@ fn rabbitmq_follows_its_environment_file_and_conf_d() {
         ("sudo -u rabbitmq rabbitmq-server", "", "sudo"),
     ]);
     fs::create_dir_all(host.dir.join("data/rabbit@old/msg_stores")).unwrap();
-    host.refuses(&[(
+    host.assert_rejects(&[(
         file,
         "",
         "RABBITMQ_NODENAME is \"rabbit@10.0.0.1\", but the data in ~/data/rabbit@old",
@@ -212,8 +212,8 @@ fn rabbitmq_follows_its_environment_file_and_conf_d() {
 }
 
 #[test]
-fn chronik_starts_from_a_merged_file() {
-    let (host, file) = (Host::new(Kind::Chronik), "chronik-server start -c ~/own");
+fn chronik_starts_from_merged_file() {
+    let (host, file) = (ServerConfigFixture::new(Kind::Chronik), "chronik-server start -c ~/own");
     let own = "replication_factor = 1\n[bind]\nkafka = '10.0.0.1:9092'";
     assert_eq!(host.start(file, own), "chronik-server start -c ~/data/cluster.toml");
     let merged: serde_json::Value = toml::from_str(&host.read("data/cluster.toml")).unwrap();
@@ -222,7 +222,7 @@ fn chronik_starts_from_a_merged_file() {
         json!({"kafka": "10.0.0.1:9092", "wal": "0.0.0.0:9291", "raft": "0.0.0.0:5001"})
     );
     assert_eq!((&merged["replication_factor"], &merged["peers"][1]["id"]), (&json!(1), &json!(2)));
-    host.refuses(&[
+    host.assert_rejects(&[
         (file, "node_id = 7", "`node_id` in ~/own"),
         ("CHRONIK_CONFIG=~/own chronik-server start", "data_dir = '/other'", "`data_dir` in ~/own"),
         ("CHRONIK_NODE_ID=7 chronik-server start", "", "CHRONIK_NODE_ID"),
@@ -232,13 +232,13 @@ fn chronik_starts_from_a_merged_file() {
 
 /// A test host that is the first of two founders. In commands, files and results, `~` stands for its directory, and
 /// `~/own` is the user's configuration file.
-struct Host {
+struct ServerConfigFixture {
     kind: Kind,
     dir: PathBuf,
     has_data: bool,
 }
 
-impl Host {
+impl ServerConfigFixture {
     fn new(kind: Kind) -> Self {
         let name = format!("chronik-exec-{}-{:?}", std::process::id(), std::thread::current().id());
         let dir = setting::resolve(std::env::temp_dir()).join(name.replace(['(', ')'], ""));
@@ -246,22 +246,26 @@ impl Host {
         Self { kind, dir, has_data: false }
     }
 
-    fn parse(&self, command: &str, own: &str) -> (Configuration, Vec<OsString>) {
+    fn parse(&self, command: &str, own: &str) -> (ServerConfigArgs, Vec<OsString>) {
         let expand = |text: &str| text.replace('~', self.dir.to_str().unwrap());
         fs::write(self.dir.join("own"), expand(own)).unwrap();
-        let matches = Configuration::augment_args(clap::Command::new("exec")).get_matches_from(["exec"]);
-        let mut configuration = Configuration::from_arg_matches(&matches).unwrap();
+        let matches = ServerConfigArgs::augment_args(clap::Command::new("exec")).get_matches_from(["exec"]);
+        let mut configuration = ServerConfigArgs::from_arg_matches(&matches).unwrap();
         let words = shlex::split(&expand(command)).unwrap();
-        configuration.env = words.iter().map_while(|word| pair(word).ok()).collect();
+        configuration.env = words.iter().map_while(|word| parse_key_value(word).ok()).collect();
         let words = words[configuration.env.len()..].iter().map(OsString::from).collect();
         (configuration, words)
     }
 
-    fn plan(&self, command: &str, own: &str) -> Result<Plan, ExecError> {
+    fn plan(&self, command: &str, own: &str) -> Result<ServerLaunchPlan, ExecError> {
         let (mut configuration, words) = self.parse(command, own);
         let secrets = ["password", "cookie", "api_key"].map(|key| (key, "007".to_owned()));
-        configuration.complete(Some(self.kind), &self.dir.join("data"), secrets.to_vec());
-        configuration.attest(&words, &self.dir.join("data"), self.kind.facts().data.is_some())?;
+        configuration.apply_defaults(Some(self.kind), &self.dir.join("data"), secrets.to_vec());
+        configuration.set_reported_data_dir(
+            &words,
+            &self.dir.join("data"),
+            self.kind.facts().data.is_some(),
+        )?;
         let servers = [(1, "a"), (2, "b")].map(|(ordinal, name)| {
             let endpoints = self.kind.facts().endpoints.iter().chain(Kind::Etcd.facts().endpoints);
             let endpoints: serde_json::Value =
@@ -272,7 +276,7 @@ impl Host {
         let decision = json!({"decision": if self.has_data { "resume" } else { "bootstrap" }, "cluster_id": "c1",
             "me": {"founder": true, "voter": true, "ordinal": 1}, "founders": servers, "voters": servers});
         configuration.plan(
-            &Filler::new(decision, servers[0].clone(), configuration.set()),
+            &TemplateRenderer::new(decision, servers[0].clone(), configuration.set()),
             &words,
             self.has_data,
         )
@@ -282,12 +286,12 @@ impl Host {
     fn start(&self, command: &str, own: &str) -> String {
         let plan = self.plan(command, own).unwrap_or_else(|error| panic!("{command}: {error}"));
         plan.files.iter().for_each(|file| file.write().unwrap());
-        self.shorten(&plan.launch.words.join(OsStr::new(" ")).to_string_lossy())
+        self.shorten(&plan.launch.argv.join(OsStr::new(" ")).to_string_lossy())
     }
 
     /// Asserts that each case is rejected. A case is a command, the user's configuration file and the expected start of
     /// the error.
-    fn refuses(&self, cases: &[(&str, &str, &str)]) {
+    fn assert_rejects(&self, cases: &[(&str, &str, &str)]) {
         for (command, own, cause) in cases {
             let error = self.plan(command, own).err().map(|error| self.shorten(&error.to_string()));
             let expected = format!("cannot start the server: {cause}");
@@ -307,7 +311,7 @@ impl Host {
     }
 }
 
-impl Drop for Host {
+impl Drop for ServerConfigFixture {
     fn drop(&mut self) {
         fs::remove_dir_all(&self.dir).ok();
     }

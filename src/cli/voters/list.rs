@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The number of retries, totalling ten seconds, while a newly started server reports no members.
-const RETRIES: u32 = 20;
+const MAX_RETRIES: u32 = 20;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(
@@ -26,16 +26,16 @@ pub(super) async fn run(
         output.out.write_all(&client.get("/v1/voters", Duration::ZERO).await?.body)?;
         return Ok(Outcome::Done);
     }
-    let mut response: VotersResponse = client.read_now("/v1/voters").await?;
-    for _ in 0..RETRIES {
+    let mut response: VotersResponse = client.get_json("/v1/voters").await?;
+    for _ in 0..MAX_RETRIES {
         if !response.voters.members.is_empty() || !response.data_lost.is_empty() {
             break;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
-        response = client.read_now("/v1/voters").await?;
+        response = client.get_json("/v1/voters").await?;
     }
-    for trouble in &response.troubles {
-        writeln!(output.err, "{trouble}")?;
+    for problem in &response.troubles {
+        writeln!(output.err, "{problem}")?;
     }
     for (name, fix) in &response.data_lost {
         writeln!(output.err, "the server of {} has lost its data: {}", shown(name), shown(fix))?;

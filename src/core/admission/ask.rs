@@ -4,15 +4,15 @@
 use std::fmt;
 
 use super::{
-    step::{Named, Step},
-    wait::Wait,
+    step::{NamedMember, Step},
+    wait::MembershipWaitReason,
 };
 use crate::{bootstrap::ServerId, node::NodeId};
 
 /// An operator's membership change request. It is not stored: the command repeats it against each new observation until
 /// it is complete or refused, so stopping the command cancels it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ask {
+pub enum OperatorRequest {
     /// `voters add NODE`: make this agent's server a voter.
     Add(NodeId),
     /// `voters remove NODE`: remove this member from the cluster.
@@ -24,11 +24,11 @@ pub enum Ask {
 
 /// Result of evaluating a membership change request against one observation of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum RequestEvaluation {
     /// A change can be applied now. The plan also lists the later steps.
     Does(Plan),
     /// Nothing can be done until an earlier change takes effect.
-    Waits(Wait),
+    Waits(MembershipWaitReason),
     /// The cluster is already in the requested state.
     Done,
 }
@@ -39,14 +39,14 @@ pub struct Plan {
     /// The step to apply now.
     pub step: Step,
     /// The remaining steps, in order. Each is evaluated again against a fresh observation.
-    pub then: Vec<Then>,
+    pub then: Vec<PlannedStep>,
     /// Consequences to show the operator before the plan is applied.
     pub notes: Vec<Note>,
 }
 
 /// A later step of a membership change plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Then {
+pub enum PlannedStep {
     /// Start the named joining server.
     Starts(String),
     /// Promote the named server once it has caught up.
@@ -56,7 +56,7 @@ pub enum Then {
     /// Remove a voter and promote a learner in its place.
     Swapped {
         /// The voter to remove.
-        voter: Named,
+        voter: NamedMember,
         /// Name of the learner to promote.
         learner: String,
     },
@@ -85,14 +85,14 @@ pub enum Note {
     /// The cluster has no quorum from adding the named server until that server is running.
     NoQuorumUntilUp(String),
     /// The promotion is delayed until this condition clears.
-    VoteAfter(Wait),
+    VoteAfter(MembershipWaitReason),
     /// No gossip encryption key is set, so the operator must run `voters add` for the named server afterwards.
     AddAfterwards(String),
 }
 
 /// Reason why an operator's membership change request is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum OperatorRequestRefused {
     /// No such agent is known.
     #[error("no agent {0} is known here: see `chronik-agent members`")]
     UnknownAgent(NodeId),
@@ -110,24 +110,24 @@ pub enum Refused {
     NotListed(ServerId),
     /// The member to replace is not a voter.
     #[error("{0} is not a voter, so it cannot be replaced: remove it with `chronik-agent voters remove {0}`")]
-    NoVoter(Named),
+    NoVoter(NamedMember),
     /// No empty server is waiting to replace the voter.
-    #[error("no new server without data is waiting to replace {0}: start one with its agent, {hint}", hint = hint(.1))]
-    NoNewcomer(Named, HasGroupKey),
+    #[error("no new server without data is waiting to replace {0}: start one with its agent, {hint}", hint = next_step_hint(.1))]
+    NoNewcomer(NamedMember, HasGroupKey),
     /// The change would cost the quorum, or is blocked, for the given reason.
     #[error("{0}")]
-    For(Wait),
+    For(MembershipWaitReason),
 }
 
 /// True if a gossip encryption key is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HasGroupKey(pub bool);
 
-fn hint(key: &HasGroupKey) -> &'static str {
+fn next_step_hint(key: &HasGroupKey) -> &'static str {
     if key.0 { "then retry" } else { "then run `chronik-agent voters add NODE`" }
 }
 
-impl fmt::Display for Then {
+impl fmt::Display for PlannedStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Starts(name) => write!(f, "start the server of {name}"),
@@ -149,7 +149,7 @@ impl fmt::Display for Note {
             Self::Even { voters } => {
                 write!(f, "{voters} voters tolerate no more failures than {}", voters.saturating_sub(1))
             }
-            Self::Beyond { most } => write!(f, "this exceeds the --voters target of {most}"),
+            Self::Beyond { most: max } => write!(f, "this exceeds the --voters target of {max}"),
             Self::NoQuorumUntilUp(name) => {
                 write!(f, "from this step until the server of {name} runs, the cluster has no quorum")
             }

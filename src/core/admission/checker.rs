@@ -27,105 +27,109 @@ mod world;
 use std::collections::{BTreeMap, VecDeque};
 
 use instance::Instance;
-use state::{Is, State};
-use world::World;
+use state::{ModelServerCondition, State};
+use world::AdmissionModel;
 
 /// Result of exploring one model instance.
-struct Explored {
+struct ExplorationSummary {
     /// Number of states reached.
     states: usize,
     /// Number of states in which the rules have caused a loss of quorum.
-    lost: usize,
+    quorum_lost: usize,
     /// Number of states from which no acceptable final state is reachable.
-    endless: usize,
+    stuck: usize,
     /// Minimum number of running voters over all acceptable final states, excluding those that need an operator.
-    least: usize,
+    min_running_voters: usize,
     /// Shortest trace to a loss of quorum or, if there is none, to a state that cannot reach an acceptable final state.
     trace: String,
 }
 
 /// The explored state graph, with the predecessor through which each state was first reached.
-struct States {
-    numbers: BTreeMap<State, usize>,
-    from: Vec<(usize, String)>,
+struct AdmissionStateGraph {
+    indices: BTreeMap<State, usize>,
+    predecessors: Vec<(usize, String)>,
     /// For each state, the successors reached by the rules and timeouts alone.
-    forward: Vec<Vec<usize>>,
+    successors: Vec<Vec<usize>>,
 }
 
-impl States {
-    fn number(&mut self, state: State, from: usize, name: String) -> (usize, bool) {
-        let new = self.numbers.len();
-        let number = *self.numbers.entry(state).or_insert(new);
+impl AdmissionStateGraph {
+    fn intern(&mut self, state: State, from: usize, name: String) -> (usize, bool) {
+        let new = self.indices.len();
+        let number = *self.indices.entry(state).or_insert(new);
         if number == new {
-            self.from.push((from, name));
-            self.forward.push(Vec::new());
+            self.predecessors.push((from, name));
+            self.successors.push(Vec::new());
         }
         (number, number == new)
     }
 
     fn trace(&self, mut state: usize) -> String {
-        let last = self.numbers.iter().find(|(_, number)| **number == state);
+        let last = self.indices.iter().find(|(_, number)| **number == state);
         let mut names = Vec::new();
         while state != 0 {
-            names.push(self.from[state].1.as_str());
-            state = self.from[state].0;
+            names.push(self.predecessors[state].1.as_str());
+            state = self.predecessors[state].0;
         }
         names.reverse();
         format!("{} ={}", names.join(" > "), last.map(|(state, _)| state.to_string()).unwrap_or_default())
     }
 }
 
-fn explore(instance: &Instance) -> Explored {
-    let mut world = World::new(instance);
-    let mut states = States { numbers: BTreeMap::new(), from: Vec::new(), forward: Vec::new() };
-    let first = world.first();
-    states.number(first.clone(), 0, String::new());
+fn explore(instance: &Instance) -> ExplorationSummary {
+    let mut world = AdmissionModel::new(instance);
+    let mut states =
+        AdmissionStateGraph { indices: BTreeMap::new(), predecessors: Vec::new(), successors: Vec::new() };
+    let first = world.initial_state();
+    states.intern(first.clone(), 0, String::new());
     let mut queue = VecDeque::from([(first, 0)]);
     let (mut lost, mut ends) = (Vec::new(), Vec::new());
     let mut least = usize::MAX;
     while let Some((state, number)) = queue.pop_front() {
-        if world.is_lost(&state) {
+        if world.violates_safety(&state) {
             lost.push(number);
             continue;
         }
         let mut is_at_rest = true;
-        for next in world.steps(&state) {
+        for next in world.transitions(&state) {
             let is_same = next.state == state;
-            let (to, is_new) = states.number(next.state.clone(), number, next.name);
+            let (to, is_new) = states.intern(next.state.clone(), number, next.name);
             if is_new {
                 queue.push_back((next.state, to));
             }
-            if next.by_itself && !is_same {
-                states.forward[number].push(to);
+            if next.is_automatic && !is_same {
+                states.successors[number].push(to);
                 is_at_rest = false;
             }
         }
-        if is_at_rest && is_good(instance, &state) {
+        if is_at_rest && is_acceptable_final_state(instance, &state) {
             ends.push(number);
             let is = state.conditions();
-            if !is.iter().any(|is| matches!(is, Is::Blank | Is::ServerDown)) {
+            if !is
+                .iter()
+                .any(|is| matches!(is, ModelServerCondition::DataLost | ModelServerCondition::ServerDown))
+            {
                 least = least.min(is.iter().filter(|is| is.is_up()).count());
             }
         }
     }
-    let endless = without_end(&states, &lost, ends);
+    let endless = find_stuck_states(&states, &lost, ends);
     let trace = lost.first().or(endless.first()).map(|state| states.trace(*state));
-    Explored {
-        states: states.numbers.len(),
-        lost: lost.len(),
-        endless: endless.len(),
-        least,
+    ExplorationSummary {
+        states: states.indices.len(),
+        quorum_lost: lost.len(),
+        stuck: endless.len(),
+        min_running_voters: least,
         trace: trace.unwrap_or_default(),
     }
 }
 
 /// Returns the states that have a quorum but cannot reach any state in `ends`.
-fn without_end(states: &States, lost: &[usize], ends: Vec<usize>) -> Vec<usize> {
-    let mut backward = vec![Vec::new(); states.from.len()];
-    for (from, next) in states.forward.iter().enumerate() {
+fn find_stuck_states(states: &AdmissionStateGraph, lost: &[usize], ends: Vec<usize>) -> Vec<usize> {
+    let mut backward = vec![Vec::new(); states.predecessors.len()];
+    for (from, next) in states.successors.iter().enumerate() {
         next.iter().for_each(|to| backward[*to].push(from));
     }
-    let mut has_end = vec![false; states.from.len()];
+    let mut has_end = vec![false; states.predecessors.len()];
     lost.iter().chain(&ends).for_each(|state| has_end[*state] = true);
     let mut queue = ends;
     while let Some(state) = queue.pop() {
@@ -141,18 +145,32 @@ fn without_end(states: &States, lost: &[usize], ends: Vec<usize>) -> Vec<usize> 
 
 /// Returns true if `state` is an acceptable final state: no server waits needlessly and no dead voter reduces fault
 /// tolerance, unless the fix needs an operator and a wait reason says so.
-fn is_good(instance: &Instance, state: &State) -> bool {
+fn is_acceptable_final_state(instance: &Instance, state: &State) -> bool {
     let conditions = state.conditions();
-    let has = |which: fn(Is) -> bool| conditions.iter().any(|is| which(*is));
+    let has = |which: fn(ModelServerCondition) -> bool| conditions.iter().any(|is| which(*is));
     let voters = conditions.iter().filter(|is| is.is_voter()).count();
-    let waits = has(|is| matches!(is, Is::Joiner | Is::Learner | Is::NewLearner | Is::CatchingUp));
-    let leaves = voters > 1 && has(|is| is == Is::Leaving) && !has(Is::is_down);
-    if has(Is::is_pending) || has(|is| matches!(is, Is::Stopping | Is::DeadLearner)) || leaves {
+    let waits = has(|is| {
+        matches!(
+            is,
+            ModelServerCondition::Joiner
+                | ModelServerCondition::Learner
+                | ModelServerCondition::NewLearner
+                | ModelServerCondition::CatchingUp
+        )
+    });
+    let leaves =
+        voters > 1 && has(|is| is == ModelServerCondition::Leaving) && !has(ModelServerCondition::is_down);
+    if has(ModelServerCondition::is_pending)
+        || has(|is| matches!(is, ModelServerCondition::Stopping | ModelServerCondition::DeadLearner))
+        || leaves
+    {
         return false;
     }
-    let is_persons = has(|is| matches!(is, Is::Blank | Is::ServerDown))
-        || instance.never_replaced && has(Is::is_gone)
-        || !instance.has_learners && voters == 1;
-    let is_weakened = has(Is::is_gone) && voters.is_multiple_of(2);
-    is_persons || !(waits && (voters < instance.most_voters() || has(Is::is_gone))) && !is_weakened
+    let is_persons =
+        has(|is| matches!(is, ModelServerCondition::DataLost | ModelServerCondition::ServerDown))
+            || instance.never_replaced && has(ModelServerCondition::is_gone)
+            || !instance.has_learners && voters == 1;
+    let is_weakened = has(ModelServerCondition::is_gone) && voters.is_multiple_of(2);
+    is_persons
+        || !(waits && (voters < instance.max_voters() || has(ModelServerCondition::is_gone))) && !is_weakened
 }

@@ -2,19 +2,24 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Agent, Away, Beside, Kind, Life, List, Listed, Look, Seen, Settings};
+use super::{
+    AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterMemberEntry, ClusterMemberList,
+    ClusterObservation, ObservedHealth, ReconfigCapabilities, Settings,
+};
 use crate::{
     bootstrap::ServerId,
     node::{NodeId, Role},
 };
 
 /// Capabilities of etcd: at most one learner, and no new learner while a voter is down.
-pub(super) const ETCD: Kind = Kind { learner_room: 1, can_swap: false, admits_beside_the_dead: false };
+pub(super) const ETCD: ReconfigCapabilities =
+    ReconfigCapabilities { learner_room: 1, can_swap: false, admits_beside_the_dead: false };
 /// Capabilities of ZooKeeper: unlimited learners, and atomic removal plus promotion.
-pub(super) const ZOOKEEPER: Kind =
-    Kind { learner_room: usize::MAX, can_swap: true, admits_beside_the_dead: true };
+pub(super) const ZOOKEEPER: ReconfigCapabilities =
+    ReconfigCapabilities { learner_room: usize::MAX, can_swap: true, admits_beside_the_dead: true };
 /// Capabilities of Chronik: no learners.
-pub(super) const CHRONIK: Kind = Kind { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
+pub(super) const CHRONIK: ReconfigCapabilities =
+    ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
 
 /// Returns an arbitrary start time for a test.
 #[expect(clippy::disallowed_methods, reason = "an arbitrary time to begin with; nothing depends on it")]
@@ -37,10 +42,10 @@ pub(super) fn member(server: usize) -> ServerId {
 }
 
 /// Returns a live, authenticated agent whose local server is in the given state.
-pub(super) fn agent(server: usize, beside: Beside) -> Agent {
+pub(super) fn agent(server: usize, beside: AgentServerState) -> Agent {
     Agent {
         name: letter(server),
-        life: Life::Alive,
+        life: AgentLiveness::Alive,
         role: Role::Server,
         server: beside,
         is_proven: true,
@@ -50,8 +55,8 @@ pub(super) fn agent(server: usize, beside: Beside) -> Agent {
 }
 
 /// Returns a member list entry that is linked to the agent with the same index.
-pub(super) fn listed(server: usize, is_voter: bool, seen: Seen) -> Listed {
-    Listed {
+pub(super) fn member_entry(server: usize, is_voter: bool, seen: ObservedHealth) -> ClusterMemberEntry {
+    ClusterMemberEntry {
         name: letter(server),
         node: Some(id(server)),
         is_voter,
@@ -63,11 +68,11 @@ pub(super) fn listed(server: usize, is_voter: bool, seen: Seen) -> Listed {
 }
 
 /// Returns an observation of `voters` running voters and `joiners` waiting servers, with a gossip encryption key set.
-pub(super) fn look(kind: Kind, voters: usize, joiners: usize) -> Look {
-    let member_of = |server| (member(server), listed(server, true, Seen::CaughtUp));
-    let state = |server| if server < voters { Beside::Begun } else { Beside::Waiting };
-    Look {
-        list: List { kind, version: Some(7), members: (0..voters).map(member_of).collect() },
+pub(super) fn look(kind: ReconfigCapabilities, voters: usize, joiners: usize) -> ClusterObservation {
+    let member_of = |server| (member(server), member_entry(server, true, ObservedHealth::CaughtUp));
+    let state = |server| if server < voters { AgentServerState::Begun } else { AgentServerState::Waiting };
+    ClusterObservation {
+        list: ClusterMemberList { kind, version: Some(7), members: (0..voters).map(member_of).collect() },
         agents: (0..voters + joiners).map(|server| (id(server), agent(server, state(server)))).collect(),
         settings: Settings {
             voters: None,
@@ -80,9 +85,10 @@ pub(super) fn look(kind: Kind, voters: usize, joiners: usize) -> Look {
 }
 
 /// Marks a member as unreachable from the leader. If `is_gone`, all agents also see its agent as having left.
-pub(super) fn down(look: &mut Look, server: usize, is_gone: bool) {
-    look.list.members.get_mut(&member(server)).unwrap().seen = Seen::Down;
+pub(super) fn mark_down(observation: &mut ClusterObservation, server: usize, is_gone: bool) {
+    observation.list.members.get_mut(&member(server)).unwrap().seen = ObservedHealth::Down;
     if is_gone {
-        look.agents.get_mut(&id(server)).unwrap().life = Life::AwayForAll(Away::Left);
+        observation.agents.get_mut(&id(server)).unwrap().life =
+            AgentLiveness::AwayForAll(AbsenceReason::Left);
     }
 }

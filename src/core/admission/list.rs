@@ -6,18 +6,18 @@ use crate::{bootstrap::ServerId, node::NodeId};
 
 /// The server cluster's member list, as reported by its leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct List {
+pub struct ClusterMemberList {
     /// Reconfiguration capabilities of this kind of server.
-    pub kind: Kind,
+    pub kind: ReconfigCapabilities,
     /// Configuration version, if the server has one and supports changes that are conditional on it.
     pub version: Option<u64>,
     /// The members, keyed by the id that the server cluster uses.
-    pub members: BTreeMap<ServerId, Listed>,
+    pub members: BTreeMap<ServerId, ClusterMemberEntry>,
 }
 
 /// Reconfiguration capabilities of a kind of server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Kind {
+pub struct ReconfigCapabilities {
     /// Maximum number of learners: 0 if they are not supported, 1 for etcd, `usize::MAX` if unlimited.
     pub learner_room: usize,
     /// True if a removal and a promotion can be applied as one atomic change (ZooKeeper).
@@ -27,7 +27,7 @@ pub struct Kind {
     pub admits_beside_the_dead: bool,
 }
 
-impl Kind {
+impl ReconfigCapabilities {
     /// Returns true if the server supports learners (non-voting members).
     pub fn has_learners(self) -> bool {
         self.learner_room > 0
@@ -36,7 +36,7 @@ impl Kind {
 
 /// An entry in the server cluster's member list.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listed {
+pub struct ClusterMemberEntry {
     /// Display name.
     pub name: String,
     /// Id of the member's agent, or `None` if no agent was ever known. Omitting it by mistake causes the server to be
@@ -45,7 +45,7 @@ pub struct Listed {
     /// True for a voter, false for a learner.
     pub is_voter: bool,
     /// The member's health as seen by the leader.
-    pub seen: Seen,
+    pub seen: ObservedHealth,
     /// True if the member list shows that the server has run under this id, false if it shows that it has not (in etcd,
     /// a member without a name). `None` if the list does not carry this information.
     pub has_run: Option<bool>,
@@ -57,7 +57,7 @@ pub struct Listed {
 
 /// A member's health as seen by the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Seen {
+pub enum ObservedHealth {
     /// The leader cannot reach the member.
     Down,
     /// The member is running but is not known to have caught up.
@@ -66,9 +66,9 @@ pub enum Seen {
     CaughtUp,
 }
 
-impl Listed {
+impl ClusterMemberEntry {
     /// Returns true if the leader can reach this member.
     pub(super) fn is_up(&self) -> bool {
-        self.seen != Seen::Down
+        self.seen != ObservedHealth::Down
     }
 }

@@ -7,14 +7,14 @@ pub(super) fn majority(voters: usize) -> usize {
 
 /// The total number of voters and the number that are up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Tally {
+pub(super) struct VoterTally {
     /// Total number of voters.
     pub(super) voters: usize,
     /// Number of voters that the leader can reach.
     pub(super) up: usize,
 }
 
-impl Tally {
+impl VoterTally {
     /// Returns true if a majority of the voters is up.
     pub(super) fn has_quorum(self) -> bool {
         self.up >= majority(self.voters)
@@ -26,17 +26,17 @@ impl Tally {
     }
 
     /// Returns the counts after removing one voter.
-    pub(super) fn without(self, voter_is_up: bool) -> Self {
+    pub(super) fn without_voter(self, voter_is_up: bool) -> Self {
         Self { voters: self.voters.saturating_sub(1), up: self.up.saturating_sub(usize::from(voter_is_up)) }
     }
 
     /// Returns the counts after adding one voter.
-    pub(super) fn with(self, voter_is_up: bool) -> Self {
+    pub(super) fn with_voter(self, voter_is_up: bool) -> Self {
         Self { voters: self.voters.saturating_add(1), up: self.up.saturating_add(usize::from(voter_is_up)) }
     }
 
     /// Returns how many more voters can fail without losing the quorum.
-    pub(super) fn spare(self) -> usize {
+    pub(super) fn failures_tolerated(self) -> usize {
         self.up.saturating_sub(majority(self.voters))
     }
 }
@@ -46,12 +46,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_even_list_bears_no_more_than_the_odd_one_below() {
-        let spare = |voters| Tally { voters, up: voters }.spare();
+    fn even_voter_count_tolerates_no_more_failures_than_one_fewer() {
+        let spare = |voters| VoterTally { voters, up: voters }.failures_tolerated();
         assert_eq!([1, 2, 3, 4, 5, 6, 7].map(spare), [0, 0, 1, 1, 2, 2, 3]);
-        assert!(!Tally { voters: 0, up: 0 }.has_quorum(), "no list has no quorum");
-        assert!(Tally { voters: 3, up: 3 }.without(true).has_quorum());
-        assert!(!Tally { voters: 3, up: 2 }.without(true).has_quorum());
-        assert!(!Tally { voters: 1, up: 1 }.with(false).has_quorum());
+        assert!(!VoterTally { voters: 0, up: 0 }.has_quorum(), "no list has no quorum");
+        assert!(VoterTally { voters: 3, up: 3 }.without_voter(true).has_quorum());
+        assert!(!VoterTally { voters: 3, up: 2 }.without_voter(true).has_quorum());
+        assert!(!VoterTally { voters: 1, up: 1 }.with_voter(false).has_quorum());
     }
 }

@@ -12,23 +12,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    list::{List, Listed},
+    list::{ClusterMemberEntry, ClusterMemberList},
     majority::majority,
-    wait::Wait,
+    wait::MembershipWaitReason,
 };
 use crate::{bootstrap::ServerId, node::NodeId};
 
 /// The agents' responses to a query for the highest assigned ordinal. They must be collected after reading the member
 /// list, and used for one change only.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Numbers {
+pub struct PersistedOrdinals {
     /// Highest ordinal that each agent, including the local one, has **persisted** in its reports or its ordinal file.
     pub on_disk: BTreeMap<NodeId, u16>,
 }
 
-impl Numbers {
+impl PersistedOrdinals {
     /// Returns the highest ordinal in the member list or in any agent's response.
-    pub fn highest(&self, list: &List) -> u16 {
+    pub fn highest(&self, list: &ClusterMemberList) -> u16 {
         let listed = list.members.values().filter_map(|member| member.number);
         listed.chain(self.on_disk.values().copied()).max().unwrap_or(0)
     }
@@ -37,9 +37,9 @@ impl Numbers {
     ///
     /// # Errors
     /// Fails if fewer than a majority of the voters' agents responded, or if the ordinals are exhausted.
-    pub fn next(&self, list: &List) -> Result<u16, Wait> {
-        self.is_known(list)?;
-        self.highest(list).checked_add(1).ok_or(Wait::NumbersSpent)
+    pub fn next(&self, list: &ClusterMemberList) -> Result<u16, MembershipWaitReason> {
+        self.check_majority_responded(list)?;
+        self.highest(list).checked_add(1).ok_or(MembershipWaitReason::NumbersSpent)
     }
 
     /// Checks that a member can be removed without the cluster forgetting the highest assigned ordinal.
@@ -47,29 +47,38 @@ impl Numbers {
     /// # Errors
     /// Fails if fewer than a majority of the voters' agents responded, or if fewer than a majority of the remaining
     /// voters have persisted the highest ordinal. In the second case the error names the agents that lack it.
-    pub fn may_remove(&self, list: &List, removed: &ServerId) -> Result<(), Wait> {
-        self.is_known(list)?;
+    pub fn may_remove(
+        &self,
+        list: &ClusterMemberList,
+        removed: &ServerId,
+    ) -> Result<(), MembershipWaitReason> {
+        self.check_majority_responded(list)?;
         let number = self.highest(list);
         let stay: Vec<_> =
             list.members.iter().filter(|(id, member)| member.is_voter && *id != removed).collect();
         let need = majority(stay.len());
-        let has = |member: &Listed| self.answer(member).is_some_and(|on_disk| on_disk >= number);
+        let has =
+            |member: &ClusterMemberEntry| self.reported_by(member).is_some_and(|on_disk| on_disk >= number);
         let have = stay.iter().filter(|(_, member)| has(member)).count();
         let without: BTreeSet<NodeId> =
             stay.iter().filter(|(_, member)| !has(member)).filter_map(|(_, member)| member.node).collect();
-        if have >= need { Ok(()) } else { Err(Wait::NumberNotKept { number, have, need, without }) }
+        if have >= need {
+            Ok(())
+        } else {
+            Err(MembershipWaitReason::NumberNotKept { number, have, need, without })
+        }
     }
 
     /// Checks that a majority of the voters' agents responded, which guarantees that one of them knows the highest
     /// assigned ordinal.
-    fn is_known(&self, list: &List) -> Result<(), Wait> {
+    fn check_majority_responded(&self, list: &ClusterMemberList) -> Result<(), MembershipWaitReason> {
         let voters: Vec<_> = list.members.values().filter(|member| member.is_voter).collect();
-        let answered = voters.iter().filter(|voter| self.answer(voter).is_some()).count();
+        let answered = voters.iter().filter(|voter| self.reported_by(voter).is_some()).count();
         let need = majority(voters.len());
-        if answered >= need { Ok(()) } else { Err(Wait::NumberUnknown { answered, need }) }
+        if answered >= need { Ok(()) } else { Err(MembershipWaitReason::NumberUnknown { answered, need }) }
     }
 
-    fn answer(&self, voter: &Listed) -> Option<u16> {
+    fn reported_by(&self, voter: &ClusterMemberEntry) -> Option<u16> {
         self.on_disk.get(&voter.node?).copied()
     }
 }

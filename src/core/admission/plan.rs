@@ -6,13 +6,13 @@
 //! until the new server starts, and the plan warns about it.
 
 use super::{
-    ask::{Answer, Ask, HasGroupKey, Note, Plan, Refused, Then},
-    judge::{Judge, named},
-    list::Listed,
-    look::{Agent, Beside},
-    majority::Tally,
+    ask::{HasGroupKey, Note, OperatorRequest, OperatorRequestRefused, Plan, PlannedStep, RequestEvaluation},
+    judge::{PolicyEvaluator, named_member},
+    list::ClusterMemberEntry,
+    look::{Agent, AgentServerState},
+    majority::VoterTally,
     step::{Change, Removal},
-    wait::Wait,
+    wait::MembershipWaitReason,
 };
 use crate::{
     bootstrap::ServerId,
@@ -20,228 +20,273 @@ use crate::{
 };
 
 /// Result of evaluating an operator's membership change request.
-type Judged = Result<Answer, Refused>;
+type PlannerResult = Result<RequestEvaluation, OperatorRequestRefused>;
 
 /// Evaluator that turns an operator's membership change request into a plan.
 pub(super) struct Planner<'a> {
-    judge: Judge<'a>,
+    policy: PolicyEvaluator<'a>,
 }
 
 impl<'a> Planner<'a> {
-    pub(super) fn new(judge: Judge<'a>) -> Self {
-        Self { judge }
+    pub(super) fn new(judge: PolicyEvaluator<'a>) -> Self {
+        Self { policy: judge }
     }
 
     /// Evaluates a request to add, remove or replace a voter.
     ///
     /// # Errors
     /// Fails if the request is refused. The error gives the cause and the fix.
-    pub(super) fn answer(&self, ask: &Ask) -> Judged {
+    pub(super) fn evaluate(&self, ask: &OperatorRequest) -> PlannerResult {
         match ask {
-            Ask::Add(node) => self.add(*node),
-            Ask::Remove(id) => self.remove(id),
-            Ask::Replace(id) => self.replace(id),
+            OperatorRequest::Add(node) => self.add(*node),
+            OperatorRequest::Remove(id) => self.remove(id),
+            OperatorRequest::Replace(id) => self.replace(id),
         }
     }
 
-    fn add(&self, node: NodeId) -> Judged {
-        let agent = self.judge.look.agents.get(&node).ok_or(Refused::UnknownAgent(node))?;
-        match self.judge.look.member_of(node) {
-            Some((_, member)) if member.is_voter && member.is_up() => Ok(Answer::Done),
-            Some((id, member)) if member.is_voter => Ok(Answer::Waits(self.judge.absent(id, member))),
-            Some((id, learner)) => self.add_vote(id, learner),
-            None => self.add_newcomer(node, agent),
+    fn add(&self, node: NodeId) -> PlannerResult {
+        let agent =
+            self.policy.observation.agents.get(&node).ok_or(OperatorRequestRefused::UnknownAgent(node))?;
+        match self.policy.observation.member_of(node) {
+            Some((_, member)) if member.is_voter && member.is_up() => Ok(RequestEvaluation::Done),
+            Some((id, member)) if member.is_voter => {
+                Ok(RequestEvaluation::Waits(self.policy.absence_reason(id, member)))
+            }
+            Some((id, learner)) => self.promote_learner(id, learner),
+            None => self.add_joining_server(node, agent),
         }
     }
 
     /// Plans the promotion of an existing learner.
-    fn add_vote(&self, id: &ServerId, learner: &Listed) -> Judged {
-        self.judge.quorum().map_err(Refused::For)?;
-        self.willing_beside(learner)?;
-        if !self.judge.is_ready(learner) {
-            return Ok(Answer::Waits(self.judge.learner_waits(id, learner)));
+    fn promote_learner(&self, id: &ServerId, learner: &ClusterMemberEntry) -> PlannerResult {
+        self.policy.check_quorum().map_err(OperatorRequestRefused::For)?;
+        self.check_member_eligible(learner)?;
+        if !self.policy.is_promotable(learner) {
+            return Ok(RequestEvaluation::Waits(self.policy.learner_wait_reason(id, learner)));
         }
-        self.grows().map_err(Refused::For)?;
-        let notes = self.grown_notes(true);
-        Ok(self.does(Change::Promote(named(id, learner)), Vec::new(), notes))
+        self.check_can_grow().map_err(OperatorRequestRefused::For)?;
+        let notes = self.growth_notes(true);
+        Ok(self.build_plan(Change::Promote(named_member(id, learner)), Vec::new(), notes))
     }
 
     /// Plans the addition of a server that is not yet a member.
-    fn add_newcomer(&self, node: NodeId, agent: &Agent) -> Judged {
-        willing(agent)?;
-        self.judge.quorum().map_err(Refused::For)?;
-        self.judge.is_new(agent).and_then(|()| self.judge.has_own_address(agent)).map_err(Refused::For)?;
-        if self.judge.look.settings.has_group_key && !agent.is_proven {
-            return Err(Refused::For(Wait::NotProven));
+    fn add_joining_server(&self, node: NodeId, agent: &Agent) -> PlannerResult {
+        check_agent_eligible(agent)?;
+        self.policy.check_quorum().map_err(OperatorRequestRefused::For)?;
+        self.policy
+            .check_has_no_data(agent)
+            .and_then(|()| self.policy.check_address_unused(agent))
+            .map_err(OperatorRequestRefused::For)?;
+        if self.policy.observation.settings.has_group_key && !agent.is_proven {
+            return Err(OperatorRequestRefused::For(MembershipWaitReason::NotProven));
         }
-        let newcomer = self.judge.newcomer(node, agent).map_err(Refused::For)?;
+        let joiner = self.policy.joining_server(node, agent).map_err(OperatorRequestRefused::For)?;
         let name = agent.name.clone();
-        if self.judge.look.list.kind.has_learners() {
-            self.judge.may_learn().map_err(Refused::For)?;
-            let mut notes = self.grown_notes(true);
+        if self.policy.observation.list.kind.has_learners() {
+            self.policy.check_can_add_learner().map_err(OperatorRequestRefused::For)?;
+            let mut notes = self.growth_notes(true);
             notes.retain(|note| !matches!(note, Note::Spare { .. }));
-            notes.extend(self.grows().err().map(Note::VoteAfter));
-            let then = vec![Then::Starts(name.clone()), Then::Votes(name)];
-            return Ok(self.does(Change::AdmitLearner(newcomer), then, notes));
+            notes.extend(self.check_can_grow().err().map(Note::VoteAfter));
+            let then = vec![PlannedStep::Starts(name.clone()), PlannedStep::Votes(name)];
+            return Ok(self.build_plan(Change::AdmitLearner(joiner), then, notes));
         }
-        if let Some((id, late)) = self.judge.first_not_up() {
-            return Err(Refused::For(self.judge.not_up_yet(id, late)));
+        if let Some((id, late)) = self.policy.first_not_started() {
+            return Err(OperatorRequestRefused::For(self.policy.not_started_reason(id, late)));
         }
-        self.grows().map_err(Refused::For)?;
-        let mut notes = self.grown_notes(false);
-        if !self.judge.tally.with(false).has_quorum() {
-            if self.judge.tally.voters > 1 {
-                return Err(Refused::For(Wait::QuorumLost {
-                    up: self.judge.tally.up,
-                    voters: self.judge.tally.voters,
+        self.check_can_grow().map_err(OperatorRequestRefused::For)?;
+        let mut notes = self.growth_notes(false);
+        if !self.policy.tally.with_voter(false).has_quorum() {
+            if self.policy.tally.voters > 1 {
+                return Err(OperatorRequestRefused::For(MembershipWaitReason::QuorumLost {
+                    up: self.policy.tally.up,
+                    voters: self.policy.tally.voters,
                 }));
             }
             notes.push(Note::NoQuorumUntilUp(name.clone()));
         }
-        Ok(self.does(Change::AdmitVoter(newcomer), vec![Then::Starts(name)], notes))
+        Ok(self.build_plan(Change::AdmitVoter(joiner), vec![PlannedStep::Starts(name)], notes))
     }
 
     /// Checks that no unreachable voter blocks adding another voter.
-    fn grows(&self) -> Result<(), Wait> {
-        match self.judge.first_down(None).filter(|_| !self.judge.may_grow()) {
-            Some((id, voter)) => Err(self.judge.absent(id, voter)),
+    fn check_can_grow(&self) -> Result<(), MembershipWaitReason> {
+        match self.policy.first_down(None).filter(|_| !self.policy.may_grow()) {
+            Some((id, voter)) => Err(self.policy.absence_reason(id, voter)),
             None => Ok(()),
         }
     }
 
-    fn remove(&self, id: &ServerId) -> Judged {
-        let Some(member) = self.judge.look.list.members.get(id) else { return Ok(Answer::Done) };
-        self.judge.quorum().map_err(Refused::For)?;
-        self.may_be_removed(id, member).map_err(Refused::For)?;
-        let notes =
-            if member.is_voter { self.notes(self.judge.tally.without(member.is_up())) } else { Vec::new() };
-        Ok(self.does(Change::Remove(named(id, member), Removal::Asked), Vec::new(), notes))
+    fn remove(&self, id: &ServerId) -> PlannerResult {
+        let Some(member) = self.policy.observation.list.members.get(id) else {
+            return Ok(RequestEvaluation::Done);
+        };
+        self.policy.check_quorum().map_err(OperatorRequestRefused::For)?;
+        self.check_can_remove(id, member).map_err(OperatorRequestRefused::For)?;
+        let notes = if member.is_voter {
+            self.notes(self.policy.tally.without_voter(member.is_up()))
+        } else {
+            Vec::new()
+        };
+        Ok(self.build_plan(Change::Remove(named_member(id, member), Removal::Asked), Vec::new(), notes))
     }
 
     /// Checks whether an operator may remove a member. A running voter is subject to the rules for leaving permanently.
     /// A voter that is down may be removed if the remaining voters have a quorum.
-    fn may_be_removed(&self, id: &ServerId, member: &Listed) -> Result<(), Wait> {
-        if member.is_up() || !member.is_voter || self.judge.tally.voters <= 1 {
-            return self.judge.may_leave(id, member);
+    fn check_can_remove(
+        &self,
+        id: &ServerId,
+        member: &ClusterMemberEntry,
+    ) -> Result<(), MembershipWaitReason> {
+        if member.is_up() || !member.is_voter || self.policy.tally.voters <= 1 {
+            return self.policy.check_can_leave(id, member);
         }
-        let rest = self.judge.tally.without(false);
+        let rest = self.policy.tally.without_voter(false);
         if !rest.has_quorum() {
-            return Err(Wait::QuorumLost { up: rest.up, voters: rest.voters });
+            return Err(MembershipWaitReason::QuorumLost { up: rest.up, voters: rest.voters });
         }
-        self.judge.may_lose_number(id)
+        self.policy.check_ordinal_persisted(id)
     }
 
-    fn replace(&self, id: &ServerId) -> Judged {
-        let voter = self.judge.look.list.members.get(id).ok_or_else(|| Refused::NotListed(id.clone()))?;
+    fn replace(&self, id: &ServerId) -> PlannerResult {
+        let voter = self
+            .policy
+            .observation
+            .list
+            .members
+            .get(id)
+            .ok_or_else(|| OperatorRequestRefused::NotListed(id.clone()))?;
         if !voter.is_voter {
-            return Err(Refused::NoVoter(named(id, voter)));
+            return Err(OperatorRequestRefused::NoVoter(named_member(id, voter)));
         }
-        self.judge.quorum().map_err(Refused::For)?;
-        if let Some(change) = self.judge.swap(id, voter) {
-            self.judge.may_lose_number(id).map_err(Refused::For)?;
-            let rest = self.judge.tally.without(voter.is_up()).with(true);
+        self.policy.check_quorum().map_err(OperatorRequestRefused::For)?;
+        if let Some(change) = self.policy.swap(id, voter) {
+            self.policy.check_ordinal_persisted(id).map_err(OperatorRequestRefused::For)?;
+            let rest = self.policy.tally.without_voter(voter.is_up()).with_voter(true);
             if !rest.has_quorum() {
-                return Err(Refused::For(Wait::QuorumLost { up: rest.up, voters: rest.voters }));
+                return Err(OperatorRequestRefused::For(MembershipWaitReason::QuorumLost {
+                    up: rest.up,
+                    voters: rest.voters,
+                }));
             }
-            return Ok(self.does(change, Vec::new(), self.notes(rest)));
+            return Ok(self.build_plan(change, Vec::new(), self.notes(rest)));
         }
-        if let Some((_, learner)) = self.judge.ready().next() {
-            return self.removed_for(id, voter, vec![Then::Votes(learner.name.clone())], None);
+        if let Some((_, learner)) = self.policy.promotable_learners().next() {
+            return self.replace_by_removing_first(
+                id,
+                voter,
+                vec![PlannedStep::Votes(learner.name.clone())],
+                None,
+            );
         }
-        if let Some(agent) = self.takes_its_own_place(voter) {
-            return self.removed_for(id, voter, self.arrival(agent), Some(&agent.name));
+        if let Some(agent) = self.in_place_replacement(voter) {
+            return self.replace_by_removing_first(id, voter, self.join_steps(agent), Some(&agent.name));
         }
-        if self.judge.look.list.kind.has_learners() {
-            return self.replaced_by_a_learner(id, voter);
+        if self.policy.observation.list.kind.has_learners() {
+            return self.replace_with_learner(id, voter);
         }
-        match self.judge.joiners().next() {
-            Some((_, agent)) => self.removed_for(id, voter, self.arrival(agent), None),
-            None => Err(self.no_newcomer(id, voter)),
+        match self.policy.joiners().next() {
+            Some((_, agent)) => self.replace_by_removing_first(id, voter, self.join_steps(agent), None),
+            None => Err(self.no_replacement_error(id, voter)),
         }
     }
 
     /// Plans a replacement in which the new server joins as a learner. The learner is added before the old voter is
     /// removed, unless that voter is down and the server therefore rejects new learners.
-    fn replaced_by_a_learner(&self, id: &ServerId, voter: &Listed) -> Judged {
-        if let Some((learner_id, learner)) = self.judge.look.learners().next() {
-            return Ok(Answer::Waits(self.judge.learner_waits(learner_id, learner)));
+    fn replace_with_learner(&self, id: &ServerId, voter: &ClusterMemberEntry) -> PlannerResult {
+        if let Some((learner_id, learner)) = self.policy.observation.learners().next() {
+            return Ok(RequestEvaluation::Waits(self.policy.learner_wait_reason(learner_id, learner)));
         }
-        let (node, agent) = self.judge.joiners().next().ok_or_else(|| self.no_newcomer(id, voter))?;
-        if !voter.is_up() && !self.judge.look.list.kind.admits_beside_the_dead {
-            return self.removed_for(id, voter, self.arrival(agent), None);
+        let (node, agent) =
+            self.policy.joiners().next().ok_or_else(|| self.no_replacement_error(id, voter))?;
+        if !voter.is_up() && !self.policy.observation.list.kind.admits_beside_the_dead {
+            return self.replace_by_removing_first(id, voter, self.join_steps(agent), None);
         }
-        self.may_be_removed(id, voter).map_err(Refused::For)?;
-        self.judge.may_learn().map_err(Refused::For)?;
-        let newcomer = self.judge.newcomer(node, agent).map_err(Refused::For)?;
+        self.check_can_remove(id, voter).map_err(OperatorRequestRefused::For)?;
+        self.policy.check_can_add_learner().map_err(OperatorRequestRefused::For)?;
+        let joiner = self.policy.joining_server(node, agent).map_err(OperatorRequestRefused::For)?;
         let learner = agent.name.clone();
-        let then = vec![Then::Starts(learner.clone()), Then::Swapped { voter: named(id, voter), learner }];
-        Ok(self.does(Change::AdmitLearner(newcomer), then, Vec::new()))
+        let then = vec![
+            PlannedStep::Starts(learner.clone()),
+            PlannedStep::Swapped { voter: named_member(id, voter), learner },
+        ];
+        Ok(self.build_plan(Change::AdmitLearner(joiner), then, Vec::new()))
     }
 
     /// Plans a replacement that starts by removing the old voter.
-    fn removed_for(&self, id: &ServerId, voter: &Listed, then: Vec<Then>, own: Option<&str>) -> Judged {
-        self.may_be_removed(id, voter).map_err(Refused::For)?;
-        let mut notes = self.notes(self.judge.tally.without(voter.is_up()));
-        let is_asked_for = own.filter(|_| !self.judge.look.settings.has_group_key);
+    fn replace_by_removing_first(
+        &self,
+        id: &ServerId,
+        voter: &ClusterMemberEntry,
+        then: Vec<PlannedStep>,
+        own: Option<&str>,
+    ) -> PlannerResult {
+        self.check_can_remove(id, voter).map_err(OperatorRequestRefused::For)?;
+        let mut notes = self.notes(self.policy.tally.without_voter(voter.is_up()));
+        let is_asked_for = own.filter(|_| !self.policy.observation.settings.has_group_key);
         notes.extend(is_asked_for.map(|name| Note::AddAfterwards(name.to_owned())));
-        Ok(self.does(Change::Remove(named(id, voter), Removal::Asked), then, notes))
+        Ok(self.build_plan(Change::Remove(named_member(id, voter), Removal::Asked), then, notes))
     }
 
     /// Returns an agent whose server can replace this voter only after the voter is removed: either the voter's own
     /// agent, if its server has lost its data, or a new agent at the same address.
-    fn takes_its_own_place(&self, voter: &Listed) -> Option<&Agent> {
+    fn in_place_replacement(&self, voter: &ClusterMemberEntry) -> Option<&Agent> {
         if voter.is_up() {
             return None;
         }
-        let is_blank = |agent: &&Agent| {
-            let is_blank = matches!(agent.server, Beside::Blank | Beside::Waiting | Beside::Lost);
-            is_blank && willing(agent).is_ok()
+        let is_empty = |agent: &&Agent| {
+            let is_empty = matches!(
+                agent.server,
+                AgentServerState::Blank | AgentServerState::Waiting | AgentServerState::Lost
+            );
+            is_empty && check_agent_eligible(agent).is_ok()
         };
         let same_address = |(node, agent): (&NodeId, &Agent)| {
-            let is_free = self.judge.look.member_of(*node).is_none();
+            let is_free = self.policy.observation.member_of(*node).is_none();
             is_free && voter.address.is_some() && voter.address == agent.address
         };
-        let mut agents = self.judge.look.agents.iter();
-        let own = self.judge.look.agent_of(voter).filter(is_blank);
+        let mut agents = self.policy.observation.agents.iter();
+        let own = self.policy.observation.agent_of(voter).filter(is_empty);
         own.or_else(|| {
-            agents.find(|(node, agent)| same_address((node, agent)) && is_blank(agent)).map(|it| it.1)
+            agents.find(|(node, agent)| same_address((node, agent)) && is_empty(agent)).map(|it| it.1)
         })
     }
 
     /// Returns the steps by which a joining server becomes a running voter.
-    fn arrival(&self, agent: &Agent) -> Vec<Then> {
+    fn join_steps(&self, agent: &Agent) -> Vec<PlannedStep> {
         let name = agent.name.clone();
-        if self.judge.look.list.kind.has_learners() {
-            return vec![Then::Starts(name.clone()), Then::Votes(name)];
+        if self.policy.observation.list.kind.has_learners() {
+            return vec![PlannedStep::Starts(name.clone()), PlannedStep::Votes(name)];
         }
-        vec![Then::Admitted(name.clone()), Then::Starts(name)]
+        vec![PlannedStep::Admitted(name.clone()), PlannedStep::Starts(name)]
     }
 
-    fn no_newcomer(&self, id: &ServerId, voter: &Listed) -> Refused {
-        Refused::NoNewcomer(named(id, voter), HasGroupKey(self.judge.look.settings.has_group_key))
+    fn no_replacement_error(&self, id: &ServerId, voter: &ClusterMemberEntry) -> OperatorRequestRefused {
+        OperatorRequestRefused::NoNewcomer(
+            named_member(id, voter),
+            HasGroupKey(self.policy.observation.settings.has_group_key),
+        )
     }
 
-    fn willing_beside(&self, member: &Listed) -> Result<(), Refused> {
-        self.judge.look.agent_of(member).map_or(Ok(()), willing)
+    fn check_member_eligible(&self, member: &ClusterMemberEntry) -> Result<(), OperatorRequestRefused> {
+        self.policy.observation.agent_of(member).map_or(Ok(()), check_agent_eligible)
     }
 
-    fn does(&self, change: Change, then: Vec<Then>, notes: Vec<Note>) -> Answer {
-        Answer::Does(Plan { step: self.judge.step(change), then, notes })
+    fn build_plan(&self, change: Change, then: Vec<PlannedStep>, notes: Vec<Note>) -> RequestEvaluation {
+        RequestEvaluation::Does(Plan { step: self.policy.conditional_step(change), then, notes })
     }
 
     /// Returns the notes for the operator about adding one voter.
-    fn grown_notes(&self, is_up: bool) -> Vec<Note> {
-        let new = self.judge.tally.with(is_up);
+    fn growth_notes(&self, is_up: bool) -> Vec<Note> {
+        let new = self.policy.tally.with_voter(is_up);
         let mut notes = self.notes(new);
-        let most = self.judge.look.most_voters();
-        notes.extend((new.voters > most).then_some(Note::Beyond { most }));
+        let max = self.policy.observation.max_voters();
+        notes.extend((new.voters > max).then_some(Note::Beyond { most: max }));
         notes
     }
 
     /// Returns the notes for the operator about the new voter count: a change in fault tolerance, or an even number of
     /// voters.
-    fn notes(&self, new: Tally) -> Vec<Note> {
-        let (before, after) = (self.judge.tally.spare(), new.spare());
+    fn notes(&self, new: VoterTally) -> Vec<Note> {
+        let (before, after) = (self.policy.tally.failures_tolerated(), new.failures_tolerated());
         let spare = (before != after).then_some(Note::Spare { before, after });
         let even = (new.is_even() && new.voters > 0).then_some(Note::Even { voters: new.voters });
         spare.into_iter().chain(even).collect()
@@ -249,12 +294,12 @@ impl<'a> Planner<'a> {
 }
 
 /// Checks that an agent is eligible to have its server added: it is alive, is not an observer and is not leaving.
-fn willing(agent: &Agent) -> Result<(), Refused> {
+fn check_agent_eligible(agent: &Agent) -> Result<(), OperatorRequestRefused> {
     if agent.role == Role::Observer {
-        return Err(Refused::Observer(agent.name.clone()));
+        return Err(OperatorRequestRefused::Observer(agent.name.clone()));
     }
     if !agent.is_alive() {
-        return Err(Refused::NotAlive(agent.name.clone()));
+        return Err(OperatorRequestRefused::NotAlive(agent.name.clone()));
     }
-    if agent.is_leaving { Err(Refused::Leaves(agent.name.clone())) } else { Ok(()) }
+    if agent.is_leaving { Err(OperatorRequestRefused::Leaves(agent.name.clone())) } else { Ok(()) }
 }

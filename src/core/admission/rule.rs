@@ -1,6 +1,6 @@
 //! Names the membership change rules, so that tests can disable each one and show what breaks.
 //!
-//! Re-checking that a voter is still dead before each change is not a separate rule. [`super::times::Times`] resets the
+//! Re-checking that a voter is still dead before each change is not a separate rule. [`super::times::AbsenceTimers`] resets the
 //! timer of a voter that has recovered, and the caller must not pass a stale observation.
 
 /// One membership change rule. Disabling any of them makes the model check or the property tests fail.
@@ -13,39 +13,39 @@ pub(super) enum Rule {
     /// A learner is promoted only once it is running and has caught up.
     CaughtUp,
     /// While a voter is unreachable, no voter is added if that would make the voter count even.
-    NeverOutnumber,
+    NoGrowthWhileVoterDown,
     /// A voter that the leader cannot reach counts as down, even if it is not confirmed dead.
-    Seen,
+    UnreachableIsDown,
     /// Without learners, no server is added while a previously added one has not started.
     OneAtATime,
     /// Without learners, a majority of the new configuration must be up, not counting the joining server.
     NewMajority,
     /// The voter count never exceeds `--voters`.
-    Enough,
+    VoterLimit,
     /// A joining server runs as a learner if the voter count is already at its maximum.
-    Spare,
+    SurplusRunsAsLearner,
     /// A server that has data is not added, because a removed voter still holds its old Raft votes.
-    Blank,
+    EmptyDataOnly,
     /// Without a gossip encryption key, no server is added automatically.
-    GroupKey,
+    GossipKeyRequired,
     /// A server is added only if its agent has proved that it holds the gossip encryption key.
-    Proven,
+    KeyProofRequired,
     /// A voter counts as dead only if all live voters' agents see its agent as absent.
-    Gone,
+    DeadConfirmedByAll,
     /// A dead voter is replaced only after the `--replace-failed` timeout.
-    Patience,
+    ReplaceTimeout,
     /// If the voter count is even, a dead voter is removed even without a replacement.
-    Even,
+    ShrinkEvenCount,
     /// With learners and an odd voter count, a dead voter is removed only once a learner has caught up.
-    First,
+    LearnerBeforeRemoval,
     /// Without learners and with an odd voter count, a dead voter is removed only if a joining server is waiting.
-    Joiner,
+    JoinerBeforeRemoval,
     /// If an added server does not start, the current leader's agent removes it.
-    NotUp,
+    RemoveNeverStarted,
     /// An added server is given two minutes to start before it is removed.
-    TwoMinutes,
+    StartupGrace,
     /// With an odd voter count, no voter leaves permanently while another voter is down.
-    Leaver,
+    NoLeaveWhileVoterDown,
     /// Each change is conditional on the observed configuration version.
     Version,
 }
@@ -53,7 +53,7 @@ pub(super) enum Rule {
 /// The set of enabled rules. Only tests disable one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Rules {
-    left_out: Option<Rule>,
+    disabled: Option<Rule>,
 }
 
 #[cfg(test)]
@@ -63,39 +63,39 @@ impl Rule {
         Self::Majority,
         Self::LearnerFirst,
         Self::CaughtUp,
-        Self::NeverOutnumber,
-        Self::Seen,
+        Self::NoGrowthWhileVoterDown,
+        Self::UnreachableIsDown,
         Self::OneAtATime,
         Self::NewMajority,
-        Self::Enough,
-        Self::Spare,
-        Self::Blank,
-        Self::GroupKey,
-        Self::Proven,
-        Self::Gone,
-        Self::Patience,
-        Self::Even,
-        Self::First,
-        Self::Joiner,
-        Self::NotUp,
-        Self::TwoMinutes,
-        Self::Leaver,
+        Self::VoterLimit,
+        Self::SurplusRunsAsLearner,
+        Self::EmptyDataOnly,
+        Self::GossipKeyRequired,
+        Self::KeyProofRequired,
+        Self::DeadConfirmedByAll,
+        Self::ReplaceTimeout,
+        Self::ShrinkEvenCount,
+        Self::LearnerBeforeRemoval,
+        Self::JoinerBeforeRemoval,
+        Self::RemoveNeverStarted,
+        Self::StartupGrace,
+        Self::NoLeaveWhileVoterDown,
         Self::Version,
     ];
 }
 
 impl Rules {
     /// The production rule set, with every rule enabled.
-    pub(super) const ALL: Self = Self { left_out: None };
+    pub(super) const ALL: Self = Self { disabled: None };
 
     /// Returns true if `rule` is enabled.
     pub(super) fn has(self, rule: Rule) -> bool {
-        self.left_out != Some(rule)
+        self.disabled != Some(rule)
     }
 
     /// Returns the rule set with `rule` disabled.
     #[cfg(test)]
     pub(super) const fn without(rule: Rule) -> Self {
-        Self { left_out: Some(rule) }
+        Self { disabled: Some(rule) }
     }
 }

@@ -6,17 +6,17 @@
 use std::{collections::BTreeMap, fmt};
 
 use super::{
-    list::Seen,
-    look::Look,
-    step::{Change, Named},
+    list::ObservedHealth,
+    look::ClusterObservation,
+    step::{Change, NamedMember},
 };
 use crate::bootstrap::ServerId;
 
-/// Observations that accompany a [`Look`] and can hold back a change. The default holds back nothing.
+/// Observations that accompany a [`ClusterObservation`] and can hold back a change. The default holds back nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Safeguards {
-    /// Members that could not be checked, each with the error. The observation lists them as [`Seen::Down`].
+    /// Members that could not be checked, each with the error. The observation lists them as [`ObservedHealth::Down`].
     pub unknown: BTreeMap<ServerId, String>,
     /// Describes a missing replica, or the failure to check for one. `None` if replication is complete.
     pub replication_pending: Option<String>,
@@ -29,7 +29,7 @@ pub enum Hold {
     /// The outcome depends on a member whose state is unknown.
     MemberUnknown {
         /// The member whose state is unknown.
-        member: Named,
+        member: NamedMember,
         /// The error from the failed health check.
         error: String,
     },
@@ -38,29 +38,30 @@ pub enum Hold {
 }
 
 impl Safeguards {
-    /// Returns `look` as it would be if every unknown member were up.
-    pub fn assume_up(&self, look: &Look) -> Look {
-        let mut look = look.clone();
-        for (_, member) in look.list.members.iter_mut().filter(|(id, _)| self.unknown.contains_key(id)) {
-            member.seen = Seen::CaughtUp;
+    /// Returns `observation` as it would be if every unknown member were up.
+    pub fn assume_up(&self, observation: &ClusterObservation) -> ClusterObservation {
+        let mut observation = observation.clone();
+        for (_, member) in observation.list.members.iter_mut().filter(|(id, _)| self.unknown.contains_key(id))
+        {
+            member.seen = ObservedHealth::CaughtUp;
         }
-        look
+        observation
     }
 
     /// Returns a hold that names the first member whose state is unknown, if there is one.
-    pub(super) fn unknown_hold(&self, look: &Look) -> Option<Hold> {
+    pub(super) fn unknown_hold(&self, observation: &ClusterObservation) -> Option<Hold> {
         self.unknown.iter().find_map(|(id, error)| {
-            let member = Named { id: id.clone(), name: look.list.members.get(id)?.name.clone() };
+            let member = NamedMember { id: id.clone(), name: observation.list.members.get(id)?.name.clone() };
             Some(Hold::MemberUnknown { member, error: error.clone() })
         })
     }
 
     /// Returns a hold if `change` removes a voter that may be running while replication is incomplete.
-    pub(super) fn replication_hold(&self, change: &Change, look: &Look) -> Option<Hold> {
+    pub(super) fn replication_hold(&self, change: &Change, observation: &ClusterObservation) -> Option<Hold> {
         let (Change::Remove(removed, _) | Change::RemoveAndPromote { voter: removed, .. }) = change else {
             return None;
         };
-        let member = look.list.members.get(&removed.id)?;
+        let member = observation.list.members.get(&removed.id)?;
         let may_run = member.is_up() || self.unknown.contains_key(&removed.id);
         self.replication_pending.clone().filter(|_| member.is_voter && may_run).map(Hold::ReplicationPending)
     }

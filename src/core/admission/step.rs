@@ -16,7 +16,7 @@ pub struct Step {
 
 /// A member's id and display name, as used in changes and messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Named {
+pub struct NamedMember {
     /// The member's id in the server cluster.
     pub id: ServerId,
     /// Display name.
@@ -25,7 +25,7 @@ pub struct Named {
 
 /// A joining server, identified by its agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Newcomer {
+pub struct JoiningServer {
     /// Node id of the joining server's agent.
     pub node: NodeId,
     /// Display name.
@@ -39,24 +39,24 @@ pub struct Newcomer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     /// Adds a server as a learner. The server is started afterwards.
-    AdmitLearner(Newcomer),
+    AdmitLearner(JoiningServer),
     /// Adds a server directly as a voter, if learners are not supported. The server is started afterwards.
-    AdmitVoter(Newcomer),
+    AdmitVoter(JoiningServer),
     /// Promotes a learner to voter.
-    Promote(Named),
+    Promote(NamedMember),
     /// Removes a member.
-    Remove(Named, Removal),
+    Remove(NamedMember, Removal),
     /// Removes a voter and promotes a learner in one atomic change.
     RemoveAndPromote {
         /// The voter to remove.
-        voter: Named,
+        voter: NamedMember,
         /// The learner to promote.
-        learner: Named,
+        learner: NamedMember,
     },
     /// Updates a member's peer address to the one that its agent advertises.
     UpdateAddress {
         /// The member to update.
-        member: Named,
+        member: NamedMember,
         /// The new peer address.
         address: String,
     },
@@ -75,13 +75,13 @@ pub enum Removal {
     Asked,
 }
 
-impl fmt::Display for Named {
+impl fmt::Display for NamedMember {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)
     }
 }
 
-impl fmt::Display for Newcomer {
+impl fmt::Display for JoiningServer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.number {
             Some(number) => write!(f, "{} as number {number}", self.name),
@@ -93,8 +93,8 @@ impl fmt::Display for Newcomer {
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::AdmitLearner(newcomer) => write!(f, "admit {newcomer} as a learner"),
-            Self::AdmitVoter(newcomer) => write!(f, "admit {newcomer} as a voter"),
+            Self::AdmitLearner(joiner) => write!(f, "admit {joiner} as a learner"),
+            Self::AdmitVoter(joiner) => write!(f, "admit {joiner} as a voter"),
             Self::Promote(learner) => write!(f, "promote {learner} to voter"),
             Self::Remove(member, Removal::NotUp) => {
                 write!(f, "remove {member}, which was admitted but is not running")

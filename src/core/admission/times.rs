@@ -6,47 +6,49 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{list::Listed, look::Look};
+use super::{list::ClusterMemberEntry, look::ClusterObservation};
 use crate::bootstrap::ServerId;
 
 /// Maximum gap between two observations before the timers are reset. Observations come every few seconds, so a few may
 /// be missed, but after a longer pause a member may have recovered unnoticed.
-pub(super) const LOOKS_APART: Duration = Duration::from_secs(60);
+pub(super) const MAX_OBSERVATION_GAP: Duration = Duration::from_secs(60);
 
 /// Timers that record since when each member has continuously been dead or not started, according to this agent's
 /// observations.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Times {
-    last: Option<Instant>,
-    gone: BTreeMap<ServerId, Instant>,
+pub(super) struct AbsenceTimers {
+    last_observed: Option<Instant>,
+    dead: BTreeMap<ServerId, Instant>,
     not_up: BTreeMap<ServerId, Instant>,
 }
 
-impl Times {
+impl AbsenceTimers {
     /// Updates the timers from an observation. A timer keeps running while its condition holds, and is cleared
     /// otherwise.
-    pub(super) fn observe(&mut self, look: &Look, now: Instant) {
-        let is_fresh = self.last.is_some_and(|last| now.saturating_duration_since(last) <= LOOKS_APART);
+    pub(super) fn observe(&mut self, observation: &ClusterObservation, now: Instant) {
+        let is_fresh =
+            self.last_observed.is_some_and(|last| now.saturating_duration_since(last) <= MAX_OBSERVATION_GAP);
         if !is_fresh {
-            self.gone.clear();
+            self.dead.clear();
             self.not_up.clear();
         }
-        self.last = Some(now);
+        self.last_observed = Some(now);
         let not_up = std::mem::take(&mut self.not_up);
-        let is_gone = |_: &ServerId, member: &Listed| member.is_voter && look.is_gone(member);
+        let is_gone =
+            |_: &ServerId, member: &ClusterMemberEntry| member.is_voter && observation.is_dead(member);
         // A voter that was seen as never started keeps that status until it is up, even if its agent reports a start in
         // the meantime.
-        let is_not_up = |id: &ServerId, member: &Listed| {
+        let is_not_up = |id: &ServerId, member: &ClusterMemberEntry| {
             let is_noted = not_up.contains_key(id) && member.has_run != Some(true);
-            !member.is_up() && (!member.is_voter || is_noted || look.has_never_run(member))
+            !member.is_up() && (!member.is_voter || is_noted || observation.has_never_run(member))
         };
-        self.not_up = kept(&not_up, look, now, is_not_up);
-        self.gone = kept(&self.gone, look, now, is_gone);
+        self.not_up = carry_over_timers(&not_up, observation, now, is_not_up);
+        self.dead = carry_over_timers(&self.dead, observation, now, is_gone);
     }
 
     /// Returns the time since which a voter has been dead, or `None` if it is not.
-    pub(super) fn gone_since(&self, member: &ServerId) -> Option<Instant> {
-        self.gone.get(member).copied()
+    pub(super) fn dead_since(&self, member: &ServerId) -> Option<Instant> {
+        self.dead.get(member).copied()
     }
 
     /// Returns the time since which an added voter has been waiting to start, or a learner has been down.
@@ -57,12 +59,12 @@ impl Times {
 
 /// Returns the start times of the members that match the predicate `is`: the time in `before`, or `now` for a new
 /// match.
-fn kept(
+fn carry_over_timers(
     before: &BTreeMap<ServerId, Instant>,
-    look: &Look,
+    observation: &ClusterObservation,
     now: Instant,
-    is: impl Fn(&ServerId, &Listed) -> bool,
+    is: impl Fn(&ServerId, &ClusterMemberEntry) -> bool,
 ) -> BTreeMap<ServerId, Instant> {
-    let members = look.list.members.iter().filter(|(id, member)| is(id, member));
+    let members = observation.list.members.iter().filter(|(id, member)| is(id, member));
     members.map(|(id, _)| (id.clone(), before.get(id).copied().unwrap_or(now))).collect()
 }

@@ -9,7 +9,7 @@ pub struct VoterCount(u16);
 
 /// Largest voter count that causes no warning. Every additional voter slows down writes, and 7 already tolerate three
 /// failures.
-const WITHOUT_A_WARNING: u16 = 7;
+const MAX_RECOMMENDED: u16 = 7;
 
 impl VoterCount {
     /// Returns the number of voters.
@@ -19,10 +19,10 @@ impl VoterCount {
 
     /// Returns a warning if the count is high enough to slow down writes needlessly.
     pub fn warning(self) -> Option<String> {
-        (self.0 > WITHOUT_A_WARNING).then(|| {
+        (self.0 > MAX_RECOMMENDED).then(|| {
             format!(
-                "--voters {self}: each voter slows down every write, and {WITHOUT_A_WARNING} already tolerate the \
-                 loss of three; --voters {WITHOUT_A_WARNING} lets the others run without a vote"
+                "--voters {self}: each voter slows down every write, and {MAX_RECOMMENDED} already tolerate the \
+                 loss of three; --voters {MAX_RECOMMENDED} lets the others run without a vote"
             )
         })
     }
@@ -42,7 +42,7 @@ pub enum InvalidVoterCount {
     Zero,
     /// The value is even.
     #[error("--voters {0} is even and tolerates no more failures than {below}: give --voters \
-        {below}{above}", below = .0 - 1, above = or_above(*.0))]
+        {below}{above}", below = .0 - 1, above = suggest_next_odd(*.0))]
     Even(u16),
 }
 
@@ -56,7 +56,7 @@ impl InvalidVoterCount {
 }
 
 /// Returns the message suffix that suggests the next odd value, or an empty string on overflow.
-fn or_above(even: u16) -> String {
+fn suggest_next_odd(even: u16) -> String {
     even.checked_add(1).map_or_else(String::new, |above| format!(" or --voters {above}"))
 }
 
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_even_number_is_refused_with_its_neighbours() {
+    fn rejects_even_count_and_suggests_adjacent_odd_ones() {
         let error = VoterCount::try_from(4).unwrap_err();
         assert_eq!(
             error.to_string(),
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn more_than_seven_are_warned_about() {
+    fn warns_about_more_than_seven_voters() {
         assert_eq!(VoterCount::try_from(7).unwrap().warning(), None);
         let warning = VoterCount::try_from(9).unwrap().warning().unwrap();
         assert!(warning.starts_with("--voters 9: each voter slows down every write"), "{warning}");

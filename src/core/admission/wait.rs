@@ -2,24 +2,24 @@
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
-use super::step::Named;
+use super::step::NamedMember;
 use crate::node::NodeId;
 
-/// Reason why a membership change must wait. [`Wait::code`] is machine-readable; the `Display` text describes the
+/// Reason why a membership change must wait. [`MembershipWaitReason::code`] is machine-readable; the `Display` text describes the
 /// problem and its fix.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wait {
+pub enum MembershipWaitReason {
     /// A voter is confirmed dead and has not been replaced yet.
     VoterToReplace {
         /// The dead voter.
-        voter: Named,
+        voter: NamedMember,
         /// Time until the voter is replaced, or `None` with `--replace-failed never`.
         left: Option<Duration>,
     },
     /// The leader cannot reach a voter, but that voter is not confirmed dead.
     VoterDown {
         /// The unreachable voter.
-        voter: Named,
+        voter: NamedMember,
     },
     /// The cluster already has the maximum number of voters.
     EnoughVoters {
@@ -46,19 +46,19 @@ pub enum Wait {
     /// The cluster has reached its learner limit, so an existing learner must be promoted first.
     LearnerFirst {
         /// The existing learner.
-        learner: Named,
+        learner: NamedMember,
     },
     /// An existing member has the same address as this server.
     AddressListed {
         /// The member with that address.
-        member: Named,
+        member: NamedMember,
     },
     /// The server is a learner and has not caught up yet.
     CatchingUp,
     /// A server has been added but is not up.
     NotUpYet {
         /// The member that is not up.
-        member: Named,
+        member: NamedMember,
         /// Time until the member is removed, or `None` if it is not known never to have run.
         left: Option<Duration>,
     },
@@ -91,7 +91,7 @@ pub enum Wait {
     NumbersSpent,
 }
 
-impl Wait {
+impl MembershipWaitReason {
     /// Returns the reason code used in API responses, events and metrics.
     pub fn code(&self) -> &'static str {
         match self {
@@ -124,8 +124,8 @@ impl Wait {
                 format!("voter {voter} is down, and with an odd number of voters none can be safely added or removed \
                     meanwhile")
             }
-            Self::EnoughVoters { voters, most } => format!("the cluster already has {voters} voters, and the target \
-                is {most}"),
+            Self::EnoughVoters { voters, most: max } => format!("the cluster already has {voters} voters, and the target \
+                is {max}"),
             Self::RemovedVoter => "the server holds data but is not in the cluster's member list".to_owned(),
             Self::ServerUnknown => "the server has not reported whether it holds data".to_owned(),
             Self::NoGroupKey => "without --encrypt-key-file no server is admitted automatically".to_owned(),
@@ -220,7 +220,7 @@ impl Wait {
     }
 }
 
-impl fmt::Display for Wait {
+impl fmt::Display for MembershipWaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.sentence(), self.remedy())
     }

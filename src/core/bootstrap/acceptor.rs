@@ -3,12 +3,12 @@
 use super::{
     ballot::Ballot,
     certificate::Acceptance,
-    counted::Counted,
-    founding::{Founder, Founding},
-    knowledge::Knowledge,
+    counted::Electorate,
+    founding::{Founder, InitialConfig},
+    knowledge::ReplicatedState,
     message::{Accept, AcceptedBefore, Body, Nack, Prepare, Promise, Refusal},
-    record::{Accepted, FoundingRecord},
-    terms::Terms,
+    record::{AcceptedProposal, BootstrapRecord},
+    terms::FounderExpectation,
 };
 use crate::node::ClusterName;
 
@@ -18,27 +18,27 @@ pub(super) struct Participation<'a> {
     /// Name of the cluster that this node is configured for.
     pub(super) cluster_name: &'a ClusterName,
     /// This node's bootstrap settings, or the reason why it currently refuses all ballots.
-    pub(super) terms: Result<&'a Terms, Refusal>,
+    pub(super) terms: Result<&'a FounderExpectation, Refusal>,
     /// This node's entry for an initial configuration.
     pub(super) founder: &'a Founder,
     /// This node's zone, such as a data centre.
     pub(super) zone: Option<&'a str>,
     /// The servers that this node counts as possible Paxos participants, including itself.
-    pub(super) counted: &'a Counted,
+    pub(super) electorate: &'a Electorate,
     /// Maximum number of participants for which quorums still overlap; `None` if there is no limit.
-    pub(super) most: Option<usize>,
+    pub(super) server_limit: Option<usize>,
 }
 
-impl FoundingRecord {
+impl BootstrapRecord {
     /// Handles a `Prepare` (Paxos phase 1) and returns the response.
     ///
     /// A repeated `Prepare` for the promised ballot is promised again, because the first response may have been lost.
     /// This is safe: the new promise includes anything accepted since.
-    pub(super) fn answer_prepare(&mut self, prepare: &Prepare, part: &Participation<'_>) -> Body {
+    pub(super) fn handle_prepare(&mut self, prepare: &Prepare, part: &Participation<'_>) -> Body {
         if self.knows_cluster() {
-            return Body::known(&self.knowledge);
+            return Body::state_push(&self.knowledge);
         }
-        if let Err(refusal) = self.check(prepare.ballot, &prepare.terms, &prepare.counted, part) {
+        if let Err(refusal) = self.check_ballot(prepare.ballot, &prepare.terms, &prepare.counted, part) {
             return self.nack(prepare.ballot, refusal, part);
         }
         self.promised = Some(prepare.ballot);
@@ -49,7 +49,7 @@ impl FoundingRecord {
     fn promise(&self, ballot: Ballot, part: &Participation<'_>) -> Promise {
         Promise {
             ballot,
-            accepted: self.accepted_now().map(|accepted| AcceptedBefore {
+            accepted: self.binding_accept().map(|accepted| AcceptedBefore {
                 ballot: accepted.ballot,
                 founding: accepted.founding.clone(),
             }),
@@ -59,32 +59,35 @@ impl FoundingRecord {
     }
 
     /// Handles an `Accept` (Paxos phase 2) and returns the response.
-    pub(super) fn answer_accept(&mut self, accept: &Accept, part: &Participation<'_>) -> Body {
+    pub(super) fn handle_accept(&mut self, accept: &Accept, part: &Participation<'_>) -> Body {
         if self.knows_cluster() {
-            return Body::known(&self.knowledge);
+            return Body::state_push(&self.knowledge);
         }
         let allowed = self
-            .check(accept.ballot, &accept.terms, &accept.counted, part)
-            .and_then(|()| check_founding(accept, part));
+            .check_ballot(accept.ballot, &accept.terms, &accept.counted, part)
+            .and_then(|()| check_proposed_config(accept, part));
         if let Err(refusal) = allowed {
             return self.nack(accept.ballot, refusal, part);
         }
         self.promised = Some(accept.ballot);
-        self.accepted = Some(Accepted {
+        self.accepted = Some(AcceptedProposal {
             ballot: accept.ballot,
             terms: accept.terms.clone(),
             founding: accept.founding.clone(),
         });
-        let Accept { ballot, terms, founding, .. } = accept;
-        Body::Accepted(Acceptance::sign(&self.key, part.cluster_name, *ballot, terms, founding).into())
+        let Accept { ballot, terms: expectation, founding: initial_config, .. } = accept;
+        Body::Accepted(
+            Acceptance::sign(&self.key, part.cluster_name, *ballot, expectation, initial_config).into(),
+        )
     }
 
     /// Returns the configuration that this node last accepted, unless its cluster is retired, which voids the vote.
     /// This assumes that no cluster is active, so that any certified configuration belongs to a retired cluster.
-    pub(super) fn accepted_now(&self) -> Option<&Accepted> {
-        let Knowledge { foundings, retired, .. } = &self.knowledge;
-        let is_over = |founding: &Founding| {
-            foundings.contains_key(&founding.id()) || founding.ids().all(|id| retired.contains_key(&id))
+    pub(super) fn binding_accept(&self) -> Option<&AcceptedProposal> {
+        let ReplicatedState { foundings: certificates, retired, .. } = &self.knowledge;
+        let is_over = |initial_config: &InitialConfig| {
+            certificates.contains_key(&initial_config.id())
+                || initial_config.ids().all(|id| retired.contains_key(&id))
         };
         self.accepted
             .as_ref()
@@ -94,21 +97,24 @@ impl FoundingRecord {
     /// Returns true if a vote from before the migration no longer binds: its outcome is known, or the founders were
     /// named and all have migrated. A vote on a list of former ids cannot be completed, but a named founder that
     /// decided it would have reported so.
-    fn is_superseded(&self, Accepted { terms, founding, .. }: &Accepted) -> bool {
-        let ids = self.reading().former_ids();
-        let have_migrated = || founding.ids().all(|id| ids.claimants(id).next().is_some());
-        founding.is_legacy()
-            && (ids.foundings().contains_key(&founding.id())
-                || matches!(terms, Terms::Named(_)) && have_migrated())
+    fn is_superseded(
+        &self,
+        AcceptedProposal { terms: expectation, founding: initial_config, .. }: &AcceptedProposal,
+    ) -> bool {
+        let ids = self.authority().former_ids();
+        let have_migrated = || initial_config.ids().all(|id| ids.claimants(id).next().is_some());
+        initial_config.is_legacy()
+            && (ids.uncertified_configs().contains_key(&initial_config.id())
+                || matches!(expectation, FounderExpectation::Named(_)) && have_migrated())
     }
 
     /// Checks the conditions common to both Paxos phases: this node takes part, the bootstrap settings match, no higher
     /// ballot was promised, and the servers counted by proposer and acceptor together are within the server limit.
-    fn check(
+    fn check_ballot(
         &self,
         ballot: Ballot,
-        terms: &Terms,
-        counted: &Counted,
+        expectation: &FounderExpectation,
+        electorate: &Electorate,
         part: &Participation<'_>,
     ) -> Result<(), Refusal> {
         let mine = part.terms?;
@@ -117,11 +123,11 @@ impl FoundingRecord {
             return Err(Refusal::Fault);
         }
         // While an accepted override waits for its other founders, this node votes for no other configuration.
-        if self.pending().is_some() {
+        if self.pending_override().is_some() {
             return Err(Refusal::NotTakingPart);
         }
-        let accepted_on_others = self.accepted_now().is_some_and(|accepted| accepted.terms != *mine);
-        if mine != terms || accepted_on_others {
+        let accepted_on_others = self.binding_accept().is_some_and(|accepted| accepted.terms != *mine);
+        if mine != expectation || accepted_on_others {
             return Err(Refusal::OtherTerms);
         }
         if !mine.counts(self.node_id()) {
@@ -130,17 +136,17 @@ impl FoundingRecord {
         if self.promised.is_some_and(|promised| promised > ballot) {
             return Err(Refusal::Promised);
         }
-        if !ballot.follows(self.promised) {
+        if !ballot.is_within_round_limit(self.promised) {
             return Err(Refusal::TooFar);
         }
-        let Some(most) = part.most else { return Ok(()) };
-        let both = counted.with(part.counted);
-        if both.len() > most {
+        let Some(max) = part.server_limit else { return Ok(()) };
+        let both = electorate.union(part.electorate);
+        if both.len() > max {
             return Err(Refusal::TooManyServers);
         }
         // The proposer must count this server and every server counted here. Otherwise it has not checked them against
         // the server limit together with those that other acceptors count.
-        if !counted.ids.contains_key(&self.node_id()) || both.len() > counted.len() {
+        if !electorate.ids.contains_key(&self.node_id()) || both.len() > electorate.len() {
             return Err(Refusal::NotCounted);
         }
         Ok(())
@@ -148,24 +154,24 @@ impl FoundingRecord {
 
     fn nack(&self, ballot: Ballot, refusal: Refusal, part: &Participation<'_>) -> Body {
         let is_about_number = matches!(refusal, Refusal::TooManyServers | Refusal::NotCounted);
-        let counted = is_about_number.then(|| part.counted.clone());
-        Body::Nack(Nack { ballot, promised: self.promised, refusal, counted })
+        let electorate = is_about_number.then(|| part.electorate.clone());
+        Body::Nack(Nack { ballot, promised: self.promised, refusal, counted: electorate })
     }
 }
 
-fn check_founding(accept: &Accept, part: &Participation<'_>) -> Result<(), Refusal> {
-    let founding: &Founding = &accept.founding;
-    let genuine = founding.is_genuine(part.cluster_name)
-        && founding.operator().is_none()
-        && founding.ballot() <= accept.ballot
-        && founding.fits(&accept.terms);
+fn check_proposed_config(accept: &Accept, part: &Participation<'_>) -> Result<(), Refusal> {
+    let initial_config: &InitialConfig = &accept.founding;
+    let genuine = initial_config.is_genuine(part.cluster_name)
+        && initial_config.operator().is_none()
+        && initial_config.ballot() <= accept.ballot
+        && initial_config.matches_expectation(&accept.terms);
     if !genuine {
         return Err(Refusal::NotGenuine);
     }
     // A configuration carried over from an earlier ballot may already be chosen, and may list this server's old
     // addresses. Rejecting it would leave the other nodes with a configuration that they can neither complete nor drop.
-    let is_new = founding.ballot() == accept.ballot;
-    let listed = founding.founder(part.founder.id);
+    let is_new = initial_config.ballot() == accept.ballot;
+    let listed = initial_config.founder(part.founder.id);
     if is_new && listed.is_some_and(|listed| listed != part.founder) {
         return Err(Refusal::NotMyEntry);
     }

@@ -53,7 +53,7 @@ pub struct Group {
     /// True if a server has reported that the cluster is running.
     pub established: bool,
     /// The local server's role in the cluster.
-    pub me: Me,
+    pub me: LocalServerRole,
     /// The founders as listed in the initial configuration, starting with ordinal 1; empty if the cluster existed
     /// before its agents.
     pub founders: Vec<Founder>,
@@ -69,7 +69,7 @@ pub struct Group {
 
 /// The local server's role in a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Me {
+pub struct LocalServerRole {
     /// True if the server is a founder.
     pub founder: bool,
     /// True if the server is a voter.

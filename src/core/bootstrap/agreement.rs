@@ -9,24 +9,24 @@ use std::{collections::BTreeSet, net::SocketAddr};
 use super::{
     acceptor::Participation,
     ballot::Ballot,
-    campaign::{Campaign, Promises},
+    campaign::{PaxosRound, Promises},
     certificate::Certificate,
     cluster::Cluster,
-    consent::Consent,
-    counted::Counted,
-    doubt::Doubt,
+    consent::OverrideReply,
+    counted::Electorate,
+    doubt::UntrustedRecord,
     founding::{ClusterId, Founder},
-    knowledge::{Knowledge, Words},
-    legacy::origin::Origin,
-    message::{Answer, Body, Nack, Refusal},
-    notes::Notes,
-    offer::{self, Offer},
-    operator::{self, ServerSeen},
-    record::FoundingRecord,
+    knowledge::{DirectiveScope, ReplicatedState},
+    legacy::origin::MigrationOrigin,
+    message::{Body, Nack, Refusal, ReplicatedStateResponse},
+    notes::StartHistory,
+    offer::{self, OverrideProposal},
+    operator::{self, LocalServerDataState},
+    record::BootstrapRecord,
     report::Report,
-    speaker::Speaker,
-    terms::Terms,
-    word::{Said, Word, WordId},
+    speaker::Author,
+    terms::FounderExpectation,
+    word::{Directive, DirectiveAction, DirectiveId},
 };
 use crate::{
     node::{ClusterName, NodeId},
@@ -35,17 +35,17 @@ use crate::{
 
 /// One node's Paxos state: its persistent record and the ballot that it is running, if any.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Agreement {
-    record: FoundingRecord,
-    campaign: Option<Campaign>,
+pub(super) struct PaxosInstance {
+    record: BootstrapRecord,
+    round: Option<PaxosRound>,
     /// The counted servers that exceeded the server limit and so ended the last ballot.
-    refused: Option<Counted>,
+    oversized_electorate: Option<Electorate>,
 }
 
-impl Agreement {
+impl PaxosInstance {
     /// Creates the Paxos state from a record, which is all that survives a restart.
-    pub(super) fn new(record: FoundingRecord) -> Self {
-        Self { record, campaign: None, refused: None }
+    pub(super) fn new(record: BootstrapRecord) -> Self {
+        Self { record, round: None, oversized_electorate: None }
     }
 
     /// Returns this node's id.
@@ -54,32 +54,32 @@ impl Agreement {
     }
 
     /// Returns the current record, including unsaved changes.
-    pub(super) fn record(&self) -> &FoundingRecord {
+    pub(super) fn record(&self) -> &BootstrapRecord {
         &self.record
     }
 
     /// Returns the ballot that this node is running, if any.
-    pub(super) fn campaign(&self) -> Option<&Campaign> {
-        self.campaign.as_ref()
+    pub(super) fn round(&self) -> Option<&PaxosRound> {
+        self.round.as_ref()
     }
 
     /// Returns the replicated state, including unsaved changes.
-    pub(super) fn knowledge(&self) -> &Knowledge {
+    pub(super) fn replicated_state(&self) -> &ReplicatedState {
         &self.record.knowledge
     }
 
     /// Returns the counted servers if the last ballot ended because they exceeded the server limit.
-    pub(super) fn refused(&self) -> Option<&Counted> {
-        self.refused.as_ref()
+    pub(super) fn oversized_electorate(&self) -> Option<&Electorate> {
+        self.oversized_electorate.as_ref()
     }
 
     /// Clears the last too-many-servers refusal if it depended on addresses among `seeds` that this node no longer
     /// counts.
-    pub(super) fn review_refusal(&mut self, seeds: &BTreeSet<SocketAddr>, part: &Participation<'_>) {
-        self.refused.take_if(|refused| {
-            refused.silent.retain(|addr| !seeds.contains(addr) || part.counted.silent.contains(addr));
-            refused.add(part.counted);
-            part.most.is_some_and(|most| refused.len() <= most)
+    pub(super) fn recheck_server_limit(&mut self, seeds: &BTreeSet<SocketAddr>, part: &Participation<'_>) {
+        self.oversized_electorate.take_if(|refused| {
+            refused.silent.retain(|addr| !seeds.contains(addr) || part.electorate.silent.contains(addr));
+            refused.merge(part.electorate);
+            part.server_limit.is_some_and(|max| refused.len() <= max)
         });
     }
 
@@ -87,94 +87,112 @@ impl Agreement {
     pub(super) fn receive(&mut self, from: NodeId, body: &Body, part: &Participation<'_>) -> Option<Body> {
         let answer = match body {
             Body::Prepare(prepare) if prepare.ballot.node == from => {
-                Some(self.record.answer_prepare(prepare, part))
+                Some(self.record.handle_prepare(prepare, part))
             }
             Body::Accept(accept) if accept.ballot.node == from => {
-                Some(self.record.answer_accept(accept, part))
+                Some(self.record.handle_accept(accept, part))
             }
             Body::Prepare(_) | Body::Accept(_) => None,
             Body::Promise(promise) => {
-                self.count(part, |campaign, terms| campaign.add_promise(from, (**promise).clone(), terms));
+                self.record_vote(part, |round, expectation| {
+                    round.add_promise(from, (**promise).clone(), expectation)
+                });
                 None
             }
             // An acceptance is signed, so it does not matter which node delivered it.
             Body::Accepted(acceptance) => {
-                self.count(part, |campaign, terms| {
-                    campaign.add_accepted((**acceptance).clone(), part.cluster_name, terms);
+                self.record_vote(part, |round, expectation| {
+                    round.add_accepted((**acceptance).clone(), part.cluster_name, expectation);
                 });
                 None
             }
             Body::Nack(nack) => {
                 let refused = nack.refusal == Refusal::Promised;
                 let higher = nack.promised.is_some_and(|promised| promised > nack.ballot);
-                self.campaign.take_if(|campaign| campaign.ballot() == nack.ballot && refused && higher);
-                self.count_servers(nack, part);
+                self.round.take_if(|round| round.ballot() == nack.ballot && refused && higher);
+                self.extend_electorate_from_nack(nack, part);
                 None
             }
             // [`Self::learn`] handles replicated state, and the no-data check is not part of Paxos.
             Body::Known(_) | Body::Answer(_) | Body::Look(_) | Body::Blank(_) | Body::NotBlank(_) => None,
-            Body::Ask(number) => {
-                Some(Body::Answer(Box::new(Answer { number: *number, knowledge: self.knowledge().clone() })))
-            }
+            Body::Ask(number) => Some(Body::Answer(Box::new(ReplicatedStateResponse {
+                number: *number,
+                knowledge: self.replicated_state().clone(),
+            }))),
         };
-        self.drop_campaign_if_overtaken();
+        self.drop_round_if_preempted();
         answer
     }
 
-    fn count(&mut self, part: &Participation<'_>, add: impl FnOnce(&mut Campaign, &Terms)) {
-        self.count_own(part);
-        if let (Some(campaign), Ok(terms)) = (&mut self.campaign, part.terms) {
-            add(campaign, terms);
+    fn record_vote(
+        &mut self,
+        part: &Participation<'_>,
+        add: impl FnOnce(&mut PaxosRound, &FounderExpectation),
+    ) {
+        self.extend_electorate_from_local(part);
+        if let (Some(round), Ok(expectation)) = (&mut self.round, part.terms) {
+            add(round, expectation);
         }
     }
 
     /// Adds the servers listed in a `Nack` to the ballot's participant set. The ballot ends if the set exceeds the
     /// server limit; otherwise the request is retried with the larger set.
-    fn count_servers(&mut self, nack: &Nack, part: &Participation<'_>) {
-        let is_of_it = self.campaign.as_ref().is_some_and(|campaign| campaign.ballot() == nack.ballot);
-        if let Some(counted) = nack.counted.as_ref().filter(|_| is_of_it) {
-            self.count_in_ballot(counted, part);
+    fn extend_electorate_from_nack(&mut self, nack: &Nack, part: &Participation<'_>) {
+        let is_of_it = self.round.as_ref().is_some_and(|round| round.ballot() == nack.ballot);
+        if let Some(electorate) = nack.counted.as_ref().filter(|_| is_of_it) {
+            self.extend_electorate(electorate, part);
         }
     }
 
     /// Adds the servers that this node has discovered since the ballot began to its participant set.
-    fn count_own(&mut self, part: &Participation<'_>) {
-        self.count_in_ballot(part.counted, part);
+    fn extend_electorate_from_local(&mut self, part: &Participation<'_>) {
+        self.extend_electorate(part.electorate, part);
     }
 
-    fn count_in_ballot(&mut self, counted: &Counted, part: &Participation<'_>) {
-        let Some(campaign) = &mut self.campaign else { return };
-        let all = campaign.count(counted);
-        if part.most.is_some_and(|most| all.len() > most) {
-            self.refused = Some(all.clone());
-            self.campaign = None;
+    fn extend_electorate(&mut self, electorate: &Electorate, part: &Participation<'_>) {
+        let Some(round) = &mut self.round else { return };
+        let all = round.extend_electorate(electorate);
+        if part.server_limit.is_some_and(|max| all.len() > max) {
+            self.oversized_electorate = Some(all.clone());
+            self.round = None;
         }
     }
 
     /// Returns true if a peer's state has entries that this node lacks, including a newer version of this node's own
     /// report.
-    pub(super) fn would_learn(&self, theirs: &Knowledge, name: &ClusterName, words: Words) -> bool {
-        let is_later = theirs.reports.get(&self.me()).is_some_and(|mine| self.record.has_lost(mine));
-        let is_missed = self.record.missed(theirs, name).is_some();
-        is_later || is_missed || self.record.knowledge.clone().merge(theirs, name, self.me(), words)
+    pub(super) fn would_learn(
+        &self,
+        theirs: &ReplicatedState,
+        name: &ClusterName,
+        scope: DirectiveScope,
+    ) -> bool {
+        let is_later =
+            theirs.reports.get(&self.me()).is_some_and(|mine| self.record.is_behind_own_report(mine));
+        let is_missed = self.record.missing_certificate(theirs, name).is_some();
+        is_later || is_missed || self.record.knowledge.clone().merge(theirs, name, self.me(), scope)
     }
 
     /// Merges a peer's replicated state, and returns true if it contained anything new.
-    pub(super) fn learn(&mut self, theirs: &Knowledge, name: &ClusterName, words: Words) -> bool {
+    pub(super) fn learn(
+        &mut self,
+        theirs: &ReplicatedState,
+        name: &ClusterName,
+        scope: DirectiveScope,
+    ) -> bool {
         let me = self.me();
-        let mut news = self.record.knowledge.merge(theirs, name, me, words);
-        if let Some(founding) = self.record.missed(theirs, name) {
+        let mut news = self.record.knowledge.merge(theirs, name, me, scope);
+        if let Some(founding) = self.record.missing_certificate(theirs, name) {
             self.record.knowledge.foundings.insert(founding.id(), founding.clone());
             news = true;
         }
         // The peer has a report from this node that the record lacks, so the record was rolled back.
-        if let Some(mine) = theirs.reports.get(&me).filter(|report| report.is_sound())
-            && self.record.has_lost(mine)
+        if let Some(mine) = theirs.reports.get(&me).filter(|report| report.is_within_limits())
+            && self.record.is_behind_own_report(mine)
         {
             let mut content = self.record.own_report().cloned().unwrap_or_default();
             // Accepting an override is irrevocable, so restore those acceptances.
-            let accepted = mine.consents.iter().filter(|(_, consent)| **consent == Consent::Accepted);
-            content.consents.extend(accepted.map(|(id, consent)| (*id, consent.clone())));
+            let accepted = mine.consents.iter().filter(|(_, reply)| **reply == OverrideReply::Accepted);
+            content.consents.extend(accepted.map(|(id, reply)| (*id, reply.clone())));
             if let Some(remembered) = &mine.holds {
                 content.holds = Some(self.record.restore_progress(remembered));
             }
@@ -183,58 +201,62 @@ impl Agreement {
             news = true;
         }
         // An operator has forgotten this node. A report with a new sequence number shows that it is alive.
-        if self.knowledge().is_forgotten(me) {
+        if self.replicated_state().is_forgotten(me) {
             let report = self.record.own_report().cloned().unwrap_or_default();
             let report = Report { number: report.number + 1, ..report };
             self.record.store_report(name, report, |origin| origin.is_local = false);
         }
-        self.drop_campaign_if_overtaken();
+        self.drop_round_if_preempted();
         news
     }
 
     /// Removes all `forget` directives for the node.
-    pub(super) fn remember(&mut self, id: NodeId) {
-        self.record.knowledge.remember(id);
+    pub(super) fn remove_tombstones(&mut self, id: NodeId) {
+        self.record.knowledge.remove_tombstones(id);
     }
 
     /// Applies `change` to this node's report about its local server.
-    pub(super) fn report(&mut self, change: impl FnOnce(&mut Report)) {
-        self.record.report(change);
-        self.drop_campaign_if_overtaken();
+    pub(super) fn update_report(&mut self, change: impl FnOnce(&mut Report)) {
+        self.record.update_report(change);
+        self.drop_round_if_preempted();
     }
 
     /// Replaces this node's report, and applies `change` to the migration details in it.
-    pub(super) fn store_report(&mut self, report: Report, change: impl FnOnce(&mut Origin)) {
+    pub(super) fn store_report(&mut self, report: Report, change: impl FnOnce(&mut MigrationOrigin)) {
         if let Some(name) = self.record.cluster_name.clone() {
             self.record.store_report(&name, report, change);
         }
     }
 
     /// Applies `change` to the local server's start history in this cluster.
-    pub(super) fn note(&mut self, cluster_id: ClusterId, change: impl FnOnce(&mut Notes)) {
-        change(self.record.notes_mut(cluster_id));
+    pub(super) fn update_start_history(
+        &mut self,
+        cluster_id: ClusterId,
+        change: impl FnOnce(&mut StartHistory),
+    ) {
+        change(self.record.start_history_mut(cluster_id));
     }
 
     /// Records in the start history that this node is a voter of `cluster`, by the initial configuration or a reported
     /// list. Does nothing for `None`.
-    pub(super) fn note_named(&mut self, cluster: Option<&Cluster>) {
+    pub(super) fn record_listed_as_voter(&mut self, cluster: Option<&Cluster>) {
         if let Some(cluster) = cluster {
-            let notes = self.record.notes_mut(cluster.id);
-            notes.named = true;
-            notes.newcomer &= !cluster.established;
+            let history = self.record.start_history_mut(cluster.id);
+            history.named = true;
+            history.newcomer &= !cluster.established;
         }
     }
 
     /// Evaluates the overrides that name this node as a founder and that it has not accepted yet, given the local
     /// `server`'s state. Returns true if any reply has changed.
-    pub(super) fn weigh_offers(&mut self, server: ServerSeen) -> bool {
-        let offers: Vec<Offer> = offer::offers(self.knowledge()).collect();
+    pub(super) fn evaluate_overrides(&mut self, server: LocalServerDataState) -> bool {
+        let offers: Vec<OverrideProposal> = offer::list_proposals(self.replicated_state()).collect();
         let mut news = false;
-        for Offer { founding, missing } in offers {
+        for OverrideProposal { founding: initial_config, missing } in offers {
             let Some(said) = missing.get(&self.me()) else { continue };
-            let consent = operator::consider(&self.record, &founding, server);
-            if said.as_ref() != Some(&consent) {
-                self.report(|own| _ = own.consents.insert(founding.id(), consent));
+            let reply = operator::reply_to_override(&self.record, &initial_config, server);
+            if said.as_ref() != Some(&reply) {
+                self.update_report(|own| _ = own.consents.insert(initial_config.id(), reply));
                 news = true;
             }
         }
@@ -242,58 +264,60 @@ impl Agreement {
     }
 
     /// Signs and stores an operator directive issued at this node.
-    pub(super) fn speak(&mut self, said: Said, by: Speaker) {
+    pub(super) fn issue_directive(&mut self, action: DirectiveAction, by: Author) {
         let Some(name) = &self.record.cluster_name else { return };
         let (key, me) = (&self.record.key, self.record.key.id());
-        let Knowledge { words, .. } = &mut self.record.knowledge;
-        let seen: BTreeSet<WordId> = words.keys().copied().collect();
-        let own = words.values().filter(|word| word.node == me).map(|word| word.number);
+        let ReplicatedState { words: directive_ids, .. } = &mut self.record.knowledge;
+        let seen: BTreeSet<DirectiveId> = directive_ids.keys().copied().collect();
+        let own =
+            directive_ids.values().filter(|directive| directive.node == me).map(|directive| directive.number);
         let number = own.max().unwrap_or(0) + 1;
-        let word = Word { said, node: me, number, seen, by };
-        word.log();
-        words.insert(word.id(), Signed::new(key, name, word));
-        self.drop_campaign_if_overtaken();
+        let directive = Directive { said: action, node: me, number, seen, by };
+        directive.log();
+        directive_ids.insert(directive.id(), Signed::new(key, name, directive));
+        self.drop_round_if_preempted();
     }
 
     /// Ends this node's ballot if the node has promised a higher one, knows an active cluster or has accepted an
     /// override.
-    fn drop_campaign_if_overtaken(&mut self) {
+    fn drop_round_if_preempted(&mut self) {
         let promised = self.record.promised;
         let known =
-            self.campaign.is_some() && (self.record.knows_cluster() || self.record.pending().is_some());
-        self.campaign.take_if(|campaign| known || promised > Some(campaign.ballot()));
+            self.round.is_some() && (self.record.knows_cluster() || self.record.pending_override().is_some());
+        self.round.take_if(|round| known || promised > Some(round.ballot()));
     }
 
     /// Marks the record as copied or rolled back, which stops this node from voting until it gets a new key. Has no
     /// effect if an active cluster's initial configuration is already known.
-    pub(super) fn doubt(&mut self, doubt: Doubt) {
-        let is_founded = self.record.standing().clusters.values().any(|claimed| claimed.founding.is_some());
+    pub(super) fn distrust_record(&mut self, distrust: UntrustedRecord) {
+        let is_founded =
+            self.record.active_clusters().clusters.values().any(|claimed| claimed.initial_config.is_some());
         if !is_founded {
-            self.record.doubt = self.record.doubt.max(Some(doubt));
-            self.campaign = None;
+            self.record.doubt = self.record.doubt.max(Some(distrust));
+            self.round = None;
         }
     }
 
     /// Abandons the current ballot.
-    pub(super) fn abandon(&mut self) {
-        self.campaign = None;
+    pub(super) fn abandon_round(&mut self) {
+        self.round = None;
     }
 
     /// Starts a ballot with a round above both the last promise and `seen`. The node first records its own promise, so
     /// that it never runs the same ballot twice.
-    pub(super) fn begin(&mut self, seen: u64, part: &Participation<'_>) -> Option<Ballot> {
-        let terms = part.terms.ok()?;
+    pub(super) fn start_round(&mut self, seen: u64, part: &Participation<'_>) -> Option<Ballot> {
+        let expectation = part.terms.ok()?;
         let promised = self.record.promised.map_or(0, |promised| promised.round);
         let round = promised.max(seen).checked_add(1)?;
         let ballot = Ballot { round, node: self.me() };
-        let mut campaign = Campaign::new(ballot, part.counted.clone());
-        self.refused = None;
-        let answer = self.record.answer_prepare(&campaign.prepare(terms), part);
+        let mut campaign = PaxosRound::new(ballot, part.electorate.clone());
+        self.oversized_electorate = None;
+        let answer = self.record.handle_prepare(&campaign.prepare(expectation), part);
         let Body::Promise(promise) = answer else {
             return None;
         };
-        campaign.add_promise(self.me(), *promise, terms);
-        self.campaign = Some(campaign);
+        campaign.add_promise(self.me(), *promise, expectation);
+        self.round = Some(campaign);
         Some(ballot)
     }
 
@@ -304,66 +328,66 @@ impl Agreement {
         part: &Participation<'_>,
         choose: impl FnOnce(&Promises) -> Option<Vec<Founder>>,
     ) -> bool {
-        self.count_own(part);
-        let (Some(campaign), Ok(terms)) = (&mut self.campaign, part.terms) else {
+        self.extend_electorate_from_local(part);
+        let (Some(round), Ok(expectation)) = (&mut self.round, part.terms) else {
             return false;
         };
-        if !campaign.propose(part.cluster_name, terms, choose) {
+        if !round.propose(part.cluster_name, expectation, choose) {
             return false;
         }
-        self.accept_own(part);
+        self.cast_own_accept(part);
         true
     }
 
     /// Lets any quorum complete the ballot from now on.
     pub(super) fn relax(&mut self, part: &Participation<'_>) {
-        self.count_own(part);
-        if let Some(campaign) = &mut self.campaign {
-            campaign.relax();
+        self.extend_electorate_from_local(part);
+        if let Some(round) = &mut self.round {
+            round.relax();
         }
-        self.accept_own(part);
+        self.cast_own_accept(part);
     }
 
-    fn accept_own(&mut self, part: &Participation<'_>) {
+    fn cast_own_accept(&mut self, part: &Participation<'_>) {
         let me = self.me();
-        let (Some(campaign), Ok(terms)) = (&mut self.campaign, part.terms) else {
+        let (Some(round), Ok(expectation)) = (&mut self.round, part.terms) else {
             return;
         };
-        if !campaign.asks_to_accept(me) || campaign.has_answered(me) {
+        if !round.should_send_accept(me) || round.has_responded(me) {
             return;
         }
-        if let Some(accept) = campaign.accept(terms)
-            && let Body::Accepted(acceptance) = self.record.answer_accept(&accept, part)
+        if let Some(accept) = round.accept(expectation)
+            && let Body::Accepted(acceptance) = self.record.handle_accept(&accept, part)
         {
-            campaign.add_accepted(*acceptance, part.cluster_name, terms);
+            round.add_accepted(*acceptance, part.cluster_name, expectation);
         }
     }
 
     /// Stores the initial configuration once enough servers have accepted it, and returns the updated replicated state.
-    pub(super) fn conclude(&mut self, part: &Participation<'_>) -> Option<&Knowledge> {
-        let terms = part.terms.ok()?;
-        self.count_own(part);
-        let certificate = self.campaign.as_ref()?.chosen(terms)?;
-        self.found(certificate);
-        Some(self.knowledge())
+    pub(super) fn conclude(&mut self, part: &Participation<'_>) -> Option<&ReplicatedState> {
+        let expectation = part.terms.ok()?;
+        self.extend_electorate_from_local(part);
+        let certificate = self.round.as_ref()?.chosen(expectation)?;
+        self.store_certificate(certificate);
+        Some(self.replicated_state())
     }
 
     /// Stores a certified initial configuration and ends the current ballot.
-    pub(super) fn found(&mut self, certificate: Certificate) {
+    pub(super) fn store_certificate(&mut self, certificate: Certificate) {
         self.record.knowledge.foundings.insert(certificate.id(), certificate);
-        self.campaign = None;
+        self.round = None;
     }
 }
 
 /// Test-only access that lets the model checker inject rule violations.
 #[cfg(test)]
-impl Agreement {
-    pub(super) fn record_mut(&mut self) -> &mut FoundingRecord {
+impl PaxosInstance {
+    pub(super) fn record_mut(&mut self) -> &mut BootstrapRecord {
         &mut self.record
     }
 
-    pub(super) fn campaign_mut(&mut self) -> Option<&mut Campaign> {
-        self.campaign.as_mut()
+    pub(super) fn round_mut(&mut self) -> Option<&mut PaxosRound> {
+        self.round.as_mut()
     }
 }
 

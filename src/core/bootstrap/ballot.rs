@@ -27,12 +27,12 @@ pub struct Ballot {
 
 /// Maximum number of rounds by which a ballot may exceed the last promise. It is far more than all servers could start
 /// while one is offline, but small enough that no message can exhaust the round numbers.
-const AHEAD: u64 = 1 << 32;
+const MAX_ROUNDS_AHEAD: u64 = 1 << 32;
 
 impl Ballot {
-    /// Returns true if this ballot's round is at most `AHEAD` rounds above the last promised ballot.
-    pub(super) fn follows(&self, promised: Option<Self>) -> bool {
-        self.round.saturating_sub(promised.map_or(0, |promised| promised.round)) <= AHEAD
+    /// Returns true if this ballot's round is at most `MAX_ROUNDS_AHEAD` rounds above the last promised ballot.
+    pub(super) fn is_within_round_limit(&self, promised: Option<Self>) -> bool {
+        self.round.saturating_sub(promised.map_or(0, |promised| promised.round)) <= MAX_ROUNDS_AHEAD
     }
 }
 
@@ -48,11 +48,17 @@ mod tests {
     use crate::bootstrap::fixture::id;
 
     #[test]
-    fn a_ballot_may_be_ahead_by_as_many_rounds_as_others_can_have_begun() {
+    fn limits_how_far_round_may_exceed_last_promise() {
         let ballot = |round| Ballot { round, node: id(0) };
-        assert!(ballot(AHEAD).follows(None) && !ballot(AHEAD + 1).follows(None));
+        assert!(
+            ballot(MAX_ROUNDS_AHEAD).is_within_round_limit(None)
+                && !ballot(MAX_ROUNDS_AHEAD + 1).is_within_round_limit(None)
+        );
         let promised = Some(ballot(7));
-        assert!(ballot(0).follows(promised) && ballot(7 + AHEAD).follows(promised));
-        assert!(!ballot(8 + AHEAD).follows(promised));
+        assert!(
+            ballot(0).is_within_round_limit(promised)
+                && ballot(7 + MAX_ROUNDS_AHEAD).is_within_round_limit(promised)
+        );
+        assert!(!ballot(8 + MAX_ROUNDS_AHEAD).is_within_round_limit(promised));
     }
 }

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     ballot::Ballot,
     certificate::{Acceptance, Certificate},
-    counted::Counted,
-    founding::{Founder, Founding},
+    counted::Electorate,
+    founding::{Founder, InitialConfig},
     message::{Accept, AcceptedBefore, Body, Prepare, Promise},
-    terms::Terms,
+    terms::FounderExpectation,
 };
 use crate::{
     node::{ClusterName, NodeId},
@@ -24,10 +24,10 @@ pub(super) type Promises = BTreeMap<NodeId, Promise>;
 /// member, however many servers exist. A *relaxed* ballot needs only a quorum, which is safe as long as any two quorums
 /// overlap.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Campaign {
+pub(super) struct PaxosRound {
     ballot: Ballot,
     /// The possible participants, as counted by this node and by the acceptors that responded.
-    counted: Counted,
+    electorate: Electorate,
     is_relaxed: bool,
     phase: BallotPhase,
 }
@@ -38,18 +38,23 @@ enum BallotPhase {
     /// Phase 1: collecting promises.
     Preparing(Promises),
     /// Phase 2: collecting accepts for a configuration, which can no longer change in this ballot.
-    Accepting { founding: Founding, accepted: BTreeMap<NodeId, Signed<Acceptance>> },
+    Accepting { founding: InitialConfig, accepted: BTreeMap<NodeId, Signed<Acceptance>> },
 }
 
-impl Campaign {
-    pub(super) fn new(ballot: Ballot, counted: Counted) -> Self {
-        Self { ballot, counted, is_relaxed: false, phase: BallotPhase::Preparing(Promises::new()) }
+impl PaxosRound {
+    pub(super) fn new(ballot: Ballot, counted: Electorate) -> Self {
+        Self {
+            ballot,
+            electorate: counted,
+            is_relaxed: false,
+            phase: BallotPhase::Preparing(Promises::new()),
+        }
     }
 
     /// Adds servers to the ballot's participant set, which later requests carry, and returns the merged set.
-    pub(super) fn count(&mut self, counted: &Counted) -> &Counted {
-        self.counted.add(counted);
-        &self.counted
+    pub(super) fn extend_electorate(&mut self, electorate: &Electorate) -> &Electorate {
+        self.electorate.merge(electorate);
+        &self.electorate
     }
 
     pub(super) fn ballot(&self) -> Ballot {
@@ -67,35 +72,41 @@ impl Campaign {
     }
 
     /// Builds the phase 1 request.
-    pub(super) fn prepare(&self, terms: &Terms) -> Prepare {
-        Prepare { ballot: self.ballot, terms: terms.clone(), counted: self.counted.clone() }
+    pub(super) fn prepare(&self, expectation: &FounderExpectation) -> Prepare {
+        Prepare { ballot: self.ballot, terms: expectation.clone(), counted: self.electorate.clone() }
     }
 
     /// Builds the phase 2 request, or returns `None` during phase 1.
-    pub(super) fn accept(&self, terms: &Terms) -> Option<Accept> {
+    pub(super) fn accept(&self, expectation: &FounderExpectation) -> Option<Accept> {
         match &self.phase {
             BallotPhase::Preparing(_) => None,
-            BallotPhase::Accepting { founding, .. } => {
-                let (terms, founding, counted) = (terms.clone(), founding.clone(), self.counted.clone());
-                Some(Accept { ballot: self.ballot, terms, founding, counted })
+            BallotPhase::Accepting { founding: initial_config, .. } => {
+                let (expectation, initial_config, electorate) =
+                    (expectation.clone(), initial_config.clone(), self.electorate.clone());
+                Some(Accept {
+                    ballot: self.ballot,
+                    terms: expectation,
+                    founding: initial_config,
+                    counted: electorate,
+                })
             }
         }
     }
 
     /// Builds the request for the current phase.
-    pub(super) fn question(&self, terms: &Terms) -> Body {
-        match self.accept(terms) {
+    pub(super) fn current_request(&self, expectation: &FounderExpectation) -> Body {
+        match self.accept(expectation) {
             Some(accept) => Body::Accept(Box::new(accept)),
-            None => Body::Prepare(self.prepare(terms)),
+            None => Body::Prepare(self.prepare(expectation)),
         }
     }
 
     /// Records a valid promise for this ballot. Promises that arrive after phase 1 are ignored.
-    pub(super) fn add_promise(&mut self, from: NodeId, promise: Promise, terms: &Terms) {
+    pub(super) fn add_promise(&mut self, from: NodeId, promise: Promise, expectation: &FounderExpectation) {
         if let BallotPhase::Preparing(promises) = &mut self.phase
             && promise.ballot == self.ballot
             && promise.founder.id == from
-            && is_counted(terms, &self.counted, from)
+            && is_eligible_acceptor(expectation, &self.electorate, from)
         {
             promises.insert(from, promise);
         }
@@ -106,22 +117,22 @@ impl Campaign {
         &mut self,
         acceptance: Signed<Acceptance>,
         cluster_name: &ClusterName,
-        terms: &Terms,
+        expectation: &FounderExpectation,
     ) {
         let from = acceptance.signer();
-        if let BallotPhase::Accepting { accepted, founding } = &mut self.phase
+        if let BallotPhase::Accepting { accepted, founding: initial_config } = &mut self.phase
             && acceptance.cluster() == cluster_name
             && acceptance.ballot == self.ballot
-            && acceptance.terms == *terms
-            && acceptance.digest == founding.digest(cluster_name)
-            && is_counted(terms, &self.counted, from)
+            && acceptance.terms == *expectation
+            && acceptance.digest == initial_config.digest(cluster_name)
+            && is_eligible_acceptor(expectation, &self.electorate, from)
         {
             accepted.insert(from, acceptance);
         }
     }
 
     /// Returns true if the server `id` has promised (in phase 1) or accepted (in phase 2).
-    pub(super) fn has_answered(&self, id: NodeId) -> bool {
+    pub(super) fn has_responded(&self, id: NodeId) -> bool {
         match &self.phase {
             BallotPhase::Preparing(promises) => promises.contains_key(&id),
             BallotPhase::Accepting { accepted, .. } => accepted.contains_key(&id),
@@ -130,33 +141,38 @@ impl Campaign {
 
     /// Returns the servers whose response to the current phase is outstanding: the eligible ones among `alive`, and all
     /// required founders, alive or not.
-    pub(super) fn unanswered(&self, terms: &Terms, alive: impl Iterator<Item = NodeId>) -> BTreeSet<NodeId> {
+    pub(super) fn pending_acceptors(
+        &self,
+        expectation: &FounderExpectation,
+        alive: impl Iterator<Item = NodeId>,
+    ) -> BTreeSet<NodeId> {
         let asked = |id: &NodeId| {
-            terms.counts(*id) && (matches!(self.phase, BallotPhase::Preparing(_)) || self.asks_to_accept(*id))
+            expectation.counts(*id)
+                && (matches!(self.phase, BallotPhase::Preparing(_)) || self.should_send_accept(*id))
         };
-        let founders = self.missing_founders(terms);
+        let founders = self.missing_founders(expectation);
         let targets = alive.filter(asked).chain(founders);
-        targets.filter(|id| *id != self.ballot.node && !self.has_answered(*id)).collect()
+        targets.filter(|id| *id != self.ballot.node && !self.has_responded(*id)).collect()
     }
 
     /// Returns the founders that have not responded and that a strict ballot needs. Empty until a quorum has promised,
     /// because relaxing the ballot would not help before then.
-    pub(super) fn missing_founders(&self, terms: &Terms) -> BTreeSet<NodeId> {
+    pub(super) fn missing_founders(&self, expectation: &FounderExpectation) -> BTreeSet<NodeId> {
         let needed: BTreeSet<NodeId> = match &self.phase {
-            BallotPhase::Preparing(_) if !self.can_propose(terms) => BTreeSet::new(),
-            BallotPhase::Preparing(promises) => match (latest(promises), terms) {
+            BallotPhase::Preparing(_) if !self.can_propose(expectation) => BTreeSet::new(),
+            BallotPhase::Preparing(promises) => match (highest_accepted(promises), expectation) {
                 (Some(accepted), _) => accepted.founding.ids().collect(),
-                (None, Terms::Named(named)) => named.ids().clone(),
-                (None, Terms::Count(_)) => BTreeSet::new(),
+                (None, FounderExpectation::Named(named)) => named.ids().clone(),
+                (None, FounderExpectation::Count(_)) => BTreeSet::new(),
             },
-            BallotPhase::Accepting { founding, .. } => founding.ids().collect(),
+            BallotPhase::Accepting { founding: initial_config, .. } => initial_config.ids().collect(),
         };
-        needed.into_iter().filter(|id| !self.has_answered(*id)).collect()
+        needed.into_iter().filter(|id| !self.has_responded(*id)).collect()
     }
 
     /// Returns true if the ballot is in phase 1 and a quorum has promised.
-    pub(super) fn can_propose(&self, terms: &Terms) -> bool {
-        matches!(&self.phase, BallotPhase::Preparing(promises) if promises.len() >= terms.quorum())
+    pub(super) fn can_propose(&self, expectation: &FounderExpectation) -> bool {
+        matches!(&self.phase, BallotPhase::Preparing(promises) if promises.len() >= expectation.quorum())
     }
 
     /// Selects the configuration and enters phase 2 if there are enough promises. Returns true if it did.
@@ -166,45 +182,50 @@ impl Campaign {
     pub(super) fn propose(
         &mut self,
         cluster_name: &ClusterName,
-        terms: &Terms,
+        expectation: &FounderExpectation,
         choose: impl FnOnce(&Promises) -> Option<Vec<Founder>>,
     ) -> bool {
         let BallotPhase::Preparing(promises) = &self.phase else {
             return false;
         };
-        if !self.can_propose(terms) {
+        if !self.can_propose(expectation) {
             return false;
         }
-        let founding = match latest(promises) {
+        let initial_config = match highest_accepted(promises) {
             Some(accepted) => Some(accepted.founding.clone()),
-            None => choose(promises).map(|founders| Founding::new(cluster_name, self.ballot, founders, None)),
+            None => {
+                choose(promises).map(|founders| InitialConfig::new(cluster_name, self.ballot, founders, None))
+            }
         };
-        let Some(founding) = founding else { return false };
-        let all_promised = founding.ids().all(|id| promises.contains_key(&id));
-        if !(self.is_relaxed || all_promised) || !founding.fits(terms) {
+        let Some(initial_config) = initial_config else { return false };
+        let all_promised = initial_config.ids().all(|id| promises.contains_key(&id));
+        if !(self.is_relaxed || all_promised) || !initial_config.matches_expectation(expectation) {
             return false;
         }
-        self.phase = BallotPhase::Accepting { founding, accepted: BTreeMap::new() };
+        self.phase = BallotPhase::Accepting { founding: initial_config, accepted: BTreeMap::new() };
         true
     }
 
     /// Returns true if the server `id` should be sent an `Accept`. A strict ballot asks only the founders.
-    pub(super) fn asks_to_accept(&self, id: NodeId) -> bool {
+    pub(super) fn should_send_accept(&self, id: NodeId) -> bool {
         match &self.phase {
             BallotPhase::Preparing(_) => false,
-            BallotPhase::Accepting { founding, .. } => self.is_relaxed || founding.founder(id).is_some(),
+            BallotPhase::Accepting { founding: initial_config, .. } => {
+                self.is_relaxed || initial_config.founder(id).is_some()
+            }
         }
     }
 
     /// Returns the certificate for the configuration once enough servers have accepted it.
-    pub(super) fn chosen(&self, terms: &Terms) -> Option<Certificate> {
-        let BallotPhase::Accepting { founding, accepted } = &self.phase else {
+    pub(super) fn chosen(&self, expectation: &FounderExpectation) -> Option<Certificate> {
+        let BallotPhase::Accepting { founding: initial_config, accepted } = &self.phase else {
             return None;
         };
-        let all = founding.ids().all(|id| accepted.contains_key(&id));
-        let quorum = self.is_relaxed && accepted.len() >= terms.quorum();
+        let all = initial_config.ids().all(|id| accepted.contains_key(&id));
+        let quorum = self.is_relaxed && accepted.len() >= expectation.quorum();
         let is_chosen = all || quorum;
-        let proof = is_chosen.then(|| Certificate::new(founding.clone(), accepted.values().cloned()))?;
+        let proof =
+            is_chosen.then(|| Certificate::new(initial_config.clone(), accepted.values().cloned()))?;
         proof
             .inspect_err(|error| {
                 tracing::error!(%error, "the chosen initial configuration has no valid \
@@ -217,15 +238,20 @@ impl Campaign {
 /// Test-only access for the model checker, which tests whether a set of accepts is sufficient and injects rule
 /// violations.
 #[cfg(test)]
-impl Campaign {
+impl PaxosRound {
     pub(super) fn accepting(
         ballot: Ballot,
         is_relaxed: bool,
-        founding: Founding,
+        initial_config: InitialConfig,
         accepted: BTreeMap<NodeId, Signed<Acceptance>>,
     ) -> Self {
-        let counted = Counted::default();
-        Self { ballot, counted, is_relaxed, phase: BallotPhase::Accepting { founding, accepted } }
+        let counted = Electorate::default();
+        Self {
+            ballot,
+            electorate: counted,
+            is_relaxed,
+            phase: BallotPhase::Accepting { founding: initial_config, accepted },
+        }
     }
 
     pub(super) fn promises_mut(&mut self) -> Option<&mut Promises> {
@@ -246,42 +272,42 @@ impl Campaign {
 
 /// Returns true if a vote from `from` is valid: it is named in `--founders` or, with `--bootstrap-expect`, is a counted
 /// participant.
-fn is_counted(terms: &Terms, counted: &Counted, from: NodeId) -> bool {
-    terms.counts(from) && (terms.most_servers().is_none() || counted.ids.contains_key(&from))
+fn is_eligible_acceptor(expectation: &FounderExpectation, electorate: &Electorate, from: NodeId) -> bool {
+    expectation.counts(from) && (expectation.most_servers().is_none() || electorate.ids.contains_key(&from))
 }
 
 /// Returns the previously accepted configuration with the highest ballot among the promises.
-fn latest(promises: &Promises) -> Option<&AcceptedBefore> {
+fn highest_accepted(promises: &Promises) -> Option<&AcceptedBefore> {
     promises.values().filter_map(|promise| promise.accepted.as_ref()).max_by_key(|accepted| accepted.ballot)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bootstrap::fixture::{acceptance, counted, founder, id, name};
+    use crate::bootstrap::fixture::{acceptance, electorate_of, founder, id, name};
 
-    fn named() -> Terms {
-        Terms::Named((0..3).map(id).collect::<BTreeSet<_>>().try_into().unwrap())
+    fn named() -> FounderExpectation {
+        FounderExpectation::Named((0..3).map(id).collect::<BTreeSet<_>>().try_into().unwrap())
     }
 
     #[test]
-    fn a_founding_needs_all_its_founders_or_where_that_is_relaxed_a_quorum() {
+    fn strict_ballot_needs_all_founders_and_relaxed_ballot_needs_quorum() {
         let ballot = Ballot { round: 1, node: id(0) };
-        let founding = Founding::new(&name(), ballot, (0..3).map(founder).collect(), None);
-        let accepted = |server| (id(server), acceptance(server, ballot, &named(), &founding));
+        let initial_config = InitialConfig::new(&name(), ballot, (0..3).map(founder).collect(), None);
+        let accepted = |server| (id(server), acceptance(server, ballot, &named(), &initial_config));
         for (is_relaxed, servers, is_chosen) in
             [(false, 2, false), (false, 3, true), (true, 1, false), (true, 2, true)]
         {
             let accepted = (0..servers).map(accepted).collect();
-            let campaign = Campaign::accepting(ballot, is_relaxed, founding.clone(), accepted);
+            let campaign = PaxosRound::accepting(ballot, is_relaxed, initial_config.clone(), accepted);
             assert_eq!(campaign.chosen(&named()).is_some(), is_chosen, "relaxed: {is_relaxed}, {servers}");
         }
     }
 
     #[test]
-    fn a_named_founder_is_missed_once_a_quorum_has_promised() {
+    fn named_founder_is_reported_missing_only_after_quorum_promises() {
         let ballot = Ballot { round: 1, node: id(0) };
-        let mut campaign = Campaign::new(ballot, counted(3));
+        let mut campaign = PaxosRound::new(ballot, electorate_of(3));
         for (server, missing) in [(0, BTreeSet::new()), (1, [id(2)].into())] {
             let promise = Promise { ballot, accepted: None, founder: founder(server), zone: None };
             campaign.add_promise(id(server), promise, &named());

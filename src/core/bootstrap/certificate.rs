@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, ops::Deref};
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::{ballot::Ballot, founding::Founding, terms::Terms};
+use super::{ballot::Ballot, founding::InitialConfig, terms::FounderExpectation};
 use crate::{
     node::{ClusterName, NodeId},
     signing::{Domain, NodeKey, Signed, Statement},
@@ -21,7 +21,7 @@ pub struct Acceptance {
     pub ballot: Ballot,
     /// The `--bootstrap-expect` or `--founders` setting of that ballot.
     #[n(1)]
-    pub terms: Terms,
+    pub terms: FounderExpectation,
     /// The full 256-bit digest of the configuration.
     #[cbor(n(2), with = "minicbor::bytes")]
     pub digest: [u8; 32],
@@ -37,33 +37,37 @@ impl Acceptance {
         key: &NodeKey,
         name: &ClusterName,
         ballot: Ballot,
-        terms: &Terms,
-        founding: &Founding,
+        expectation: &FounderExpectation,
+        initial_config: &InitialConfig,
     ) -> Signed<Self> {
-        Signed::new(key, name, Self { ballot, terms: terms.clone(), digest: founding.digest(name) })
+        Signed::new(
+            key,
+            name,
+            Self { ballot, terms: expectation.clone(), digest: initial_config.digest(name) },
+        )
     }
 }
 
 /// An initial configuration with signed acceptances from a quorum, all in the same ballot. It is validated on
 /// construction. An operator override needs only the signature of the node where it was issued.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "Claimed", into = "Claimed")]
-pub struct Certificate(Claimed);
+#[serde(try_from = "UnvalidatedCertificate", into = "UnvalidatedCertificate")]
+pub struct Certificate(UnvalidatedCertificate);
 
 /// The content of a certificate before validation.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
-struct Claimed {
+struct UnvalidatedCertificate {
     #[n(0)]
-    founding: Founding,
+    founding: InitialConfig,
     #[n(1)]
     acceptances: Vec<Signed<Acceptance>>,
 }
 
 /// The reason why a certificate is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Unproven {
+pub enum InvalidConfigCertificate {
     /// There are no acceptances.
     #[error("it has no signed acceptances")]
     Nobody,
@@ -87,10 +91,11 @@ impl Certificate {
     /// # Errors
     /// Fails if the acceptances do not prove that the configuration was chosen.
     pub(super) fn new(
-        founding: Founding,
+        initial_config: InitialConfig,
         acceptances: impl IntoIterator<Item = Signed<Acceptance>>,
-    ) -> Result<Self, Unproven> {
-        Claimed { founding, acceptances: acceptances.into_iter().collect() }.try_into()
+    ) -> Result<Self, InvalidConfigCertificate> {
+        UnvalidatedCertificate { founding: initial_config, acceptances: acceptances.into_iter().collect() }
+            .try_into()
     }
 
     /// Returns the signed acceptances.
@@ -104,52 +109,52 @@ impl Certificate {
     }
 
     /// Returns the ballot in which the configuration was accepted, and that ballot's bootstrap settings.
-    pub fn terms(&self) -> (Ballot, &Terms) {
+    pub fn terms(&self) -> (Ballot, &FounderExpectation) {
         let first = &self.0.acceptances[0];
         (first.ballot, &first.terms)
     }
 
     /// Returns the certified initial configuration.
-    pub fn founding(&self) -> &Founding {
+    pub fn founding(&self) -> &InitialConfig {
         &self.0.founding
     }
 }
 
 impl Deref for Certificate {
-    type Target = Founding;
+    type Target = InitialConfig;
 
-    fn deref(&self) -> &Founding {
+    fn deref(&self) -> &InitialConfig {
         &self.0.founding
     }
 }
 
-impl TryFrom<Claimed> for Certificate {
-    type Error = Unproven;
+impl TryFrom<UnvalidatedCertificate> for Certificate {
+    type Error = InvalidConfigCertificate;
 
-    fn try_from(claimed: Claimed) -> Result<Self, Unproven> {
-        let Claimed { founding, acceptances } = &claimed;
-        let first = acceptances.first().ok_or(Unproven::Nobody)?;
+    fn try_from(claimed: UnvalidatedCertificate) -> Result<Self, InvalidConfigCertificate> {
+        let UnvalidatedCertificate { founding: initial_config, acceptances } = &claimed;
+        let first = acceptances.first().ok_or(InvalidConfigCertificate::Nobody)?;
         let name = first.cluster();
         let is_alike = |other: &Signed<Acceptance>| other.cluster() == name && **other == **first;
-        if !acceptances.iter().all(is_alike) || first.digest != founding.digest(name) {
-            return Err(Unproven::Mixed);
+        if !acceptances.iter().all(is_alike) || first.digest != initial_config.digest(name) {
+            return Err(InvalidConfigCertificate::Mixed);
         }
-        let is_genuine = founding.is_genuine(name) && founding.ballot() <= first.ballot;
-        if !is_genuine || !founding.fits(&first.terms) {
-            return Err(Unproven::NotGenuine);
+        let is_genuine = initial_config.is_genuine(name) && initial_config.ballot() <= first.ballot;
+        if !is_genuine || !initial_config.matches_expectation(&first.terms) {
+            return Err(InvalidConfigCertificate::NotGenuine);
         }
         let signers: BTreeSet<NodeId> = acceptances.iter().map(Signed::signer).collect();
         let counted = signers.iter().filter(|id| first.terms.counts(**id)).count();
         // An override needs only the signature of the node where the operator issued it.
-        let (count, enough) = match founding.operator() {
-            Some(_) => (usize::from(signers.contains(&founding.ballot().node)), 1),
+        let (count, enough) = match initial_config.operator() {
+            Some(_) => (usize::from(signers.contains(&initial_config.ballot().node)), 1),
             None => (counted, first.terms.quorum()),
         };
-        if count < enough { Err(Unproven::TooFew(count, enough)) } else { Ok(Self(claimed)) }
+        if count < enough { Err(InvalidConfigCertificate::TooFew(count, enough)) } else { Ok(Self(claimed)) }
     }
 }
 
-impl From<Certificate> for Claimed {
+impl From<Certificate> for UnvalidatedCertificate {
     fn from(certificate: Certificate) -> Self {
         certificate.0
     }
@@ -167,7 +172,7 @@ impl<C> Encode<C> for Certificate {
 
 impl<'b, C> Decode<'b, C> for Certificate {
     fn decode(d: &mut minicbor::Decoder<'b>, context: &mut C) -> Result<Self, minicbor::decode::Error> {
-        let claimed: Claimed = d.decode_with(context)?;
+        let claimed: UnvalidatedCertificate = d.decode_with(context)?;
         claimed.try_into().map_err(minicbor::decode::Error::custom)
     }
 }
@@ -185,24 +190,24 @@ mod tests {
         Ballot { round, node: id(0) }
     }
 
-    fn terms(count: u16) -> Terms {
-        Terms::Count(NonZeroU16::new(count).unwrap())
+    fn terms(count: u16) -> FounderExpectation {
+        FounderExpectation::Count(NonZeroU16::new(count).unwrap())
     }
 
-    fn founding(founders: usize) -> Founding {
-        Founding::new(&name(), ballot(1), (0..founders).map(founder).collect(), None)
+    fn founding(founders: usize) -> InitialConfig {
+        InitialConfig::new(&name(), ballot(1), (0..founders).map(founder).collect(), None)
     }
 
-    fn accepted(server: usize, round: u64, of: &Founding) -> Signed<Acceptance> {
+    fn accepted(server: usize, round: u64, of: &InitialConfig) -> Signed<Acceptance> {
         Acceptance::sign(&key(server), &name(), ballot(round), &terms(3), of)
     }
 
     #[test]
-    fn a_quorum_of_one_ballot_proves_a_founding_and_is_read_as_written() {
-        let founding = founding(3);
-        let acceptances = [0, 1, 4].map(|server| accepted(server, 2, &founding));
-        let certificate = Certificate::new(founding.clone(), acceptances).unwrap();
-        assert_eq!((certificate.id(), certificate.terms()), (founding.id(), (ballot(2), &terms(3))));
+    fn quorum_in_one_ballot_forms_certificate_that_round_trips() {
+        let initial_config = founding(3);
+        let acceptances = [0, 1, 4].map(|server| accepted(server, 2, &initial_config));
+        let certificate = Certificate::new(initial_config.clone(), acceptances).unwrap();
+        assert_eq!((certificate.id(), certificate.terms()), (initial_config.id(), (ballot(2), &terms(3))));
         let bytes = minicbor::to_vec(&certificate).unwrap();
         assert_eq!(minicbor::decode::<Certificate>(&bytes).unwrap(), certificate);
         let json = serde_json::to_string(&certificate).unwrap();
@@ -212,21 +217,35 @@ mod tests {
     /// This includes acceptances from different ballots: the model checker shows that two configurations can each
     /// collect a quorum of those.
     #[test]
-    fn other_acceptances_prove_nothing() {
-        let (founding, other) = (founding(3), founding(2));
+    fn rejects_insufficient_or_mismatched_acceptances() {
+        let (initial_config, other) = (founding(3), founding(2));
         let prove = |acceptances: &[Signed<Acceptance>]| {
-            Certificate::new(founding.clone(), acceptances.to_vec()).map(|_| ())
+            Certificate::new(initial_config.clone(), acceptances.to_vec()).map(|_| ())
         };
-        let [a, b, c] = [0, 1, 2].map(|server| accepted(server, 2, &founding));
-        assert_eq!(prove(&[]), Err(Unproven::Nobody));
-        assert_eq!(prove(&[a.clone(), b.clone()]), Err(Unproven::TooFew(2, 3)));
-        assert_eq!(prove(&[a.clone(), a.clone(), a.clone()]), Err(Unproven::TooFew(1, 3)), "one three times");
-        assert_eq!(prove(&[a.clone(), b.clone(), accepted(2, 3, &founding)]), Err(Unproven::Mixed));
-        assert_eq!(prove(&[a.clone(), b.clone(), accepted(2, 2, &other)]), Err(Unproven::Mixed));
-        let early = [0, 1, 2].map(|server| accepted(server, 0, &founding));
-        assert_eq!(prove(&early), Err(Unproven::NotGenuine), "before it was proposed");
+        let [a, b, c] = [0, 1, 2].map(|server| accepted(server, 2, &initial_config));
+        assert_eq!(prove(&[]), Err(InvalidConfigCertificate::Nobody));
+        assert_eq!(prove(&[a.clone(), b.clone()]), Err(InvalidConfigCertificate::TooFew(2, 3)));
+        assert_eq!(
+            prove(&[a.clone(), a.clone(), a.clone()]),
+            Err(InvalidConfigCertificate::TooFew(1, 3)),
+            "one three times"
+        );
+        assert_eq!(
+            prove(&[a.clone(), b.clone(), accepted(2, 3, &initial_config)]),
+            Err(InvalidConfigCertificate::Mixed)
+        );
+        assert_eq!(
+            prove(&[a.clone(), b.clone(), accepted(2, 2, &other)]),
+            Err(InvalidConfigCertificate::Mixed)
+        );
+        let early = [0, 1, 2].map(|server| accepted(server, 0, &initial_config));
+        assert_eq!(prove(&early), Err(InvalidConfigCertificate::NotGenuine), "before it was proposed");
         let few = Certificate::new(other.clone(), [0, 1, 2].map(|server| accepted(server, 2, &other)));
-        assert_eq!(few.map(|_| ()), Err(Unproven::NotGenuine), "two founders on terms of three");
+        assert_eq!(
+            few.map(|_| ()),
+            Err(InvalidConfigCertificate::NotGenuine),
+            "two founders on terms of three"
+        );
         assert_eq!(prove(&[a, b, c]), Ok(()));
     }
 }

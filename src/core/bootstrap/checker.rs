@@ -2,13 +2,13 @@
 //! instance.
 //!
 //! The network may deliver any sent message at any time, any number of times, or never. Servers crash and restart with
-//! only their persistent state. [`Agreement`] computes the result of each input in each server state once. Results are
+//! only their persistent state. [`PaxosInstance`] computes the result of each input in each server state once. Results are
 //! cached, so the search itself works on small integers.
 //!
 //! Three reductions shrink the state space without losing behaviour:
 //!
 //! - A promise is counted only when the proposer uses it, because the proposer's earlier state is not observable.
-//! - A `Nack` is never delivered. It can only end a ballot, as a crash does; `a_nack_ends_a_ballot_or_does_nothing` in
+//! - A `Nack` is never delivered. It can only end a ballot, as a crash does; `nack_ends_ballot_or_has_no_effect` in
 //!   `tests::ballots` checks this.
 //! - Ballots are assigned to proposers only up to renaming, so AAB also covers BBA. Node ids affect only the order of
 //!   ballots, and rounds are assigned explicitly so that every order is tried.
@@ -36,101 +36,105 @@ use std::{
     rc::Rc,
 };
 
-use model::{Action, Bits, Envelope, Instance, Mutant, Seen, Step, WORDS, Way, World};
-use verdict::Votes;
+use model::{
+    Action, BIT_SET_WORDS, Envelope, Instance, MessageBitSet, Mutant, PaxosModelState, PaxosTraceEdge, Step,
+    VisitedPaxosStates,
+};
+use verdict::PhaseTwoIndex;
 
 use super::{
     acceptor::Participation,
-    agreement::Agreement,
-    campaign::Campaign,
-    doubt::Doubt,
-    fixture::{acceptance, counted, founder, id, key, name},
-    knowledge::Words,
+    agreement::PaxosInstance,
+    campaign::PaxosRound,
+    doubt::UntrustedRecord,
+    fixture::{acceptance, electorate_of, founder, id, key, name},
+    knowledge::DirectiveScope,
     message::{Body, Promise},
-    record::FoundingRecord,
-    terms::Terms,
+    record::BootstrapRecord,
+    terms::FounderExpectation,
 };
 use crate::node::NodeId;
 
 /// Result of exploring one model instance.
-struct Explored {
+struct PaxosCheckResult {
     states: usize,
     violation: Option<String>,
 }
 
 /// An interning table that numbers values in order of first appearance.
-struct Numbers<T> {
-    things: Vec<T>,
+struct Interner<T> {
+    values: Vec<T>,
     numbers: HashMap<T, u16>,
 }
 
-impl<T: Clone + Eq + Hash> Numbers<T> {
+impl<T: Clone + Eq + Hash> Interner<T> {
     fn new() -> Self {
-        Self { things: Vec::new(), numbers: HashMap::new() }
+        Self { values: Vec::new(), numbers: HashMap::new() }
     }
 
-    fn number(&mut self, thing: T) -> u16 {
+    fn intern(&mut self, thing: T) -> u16 {
         if let Some(&number) = self.numbers.get(&thing) {
             return number;
         }
-        let number = u16::try_from(self.things.len()).unwrap();
-        self.things.push(thing.clone());
+        let number = u16::try_from(self.values.len()).unwrap();
+        self.values.push(thing.clone());
         self.numbers.insert(thing, number);
         number
     }
 }
 
-struct Explorer<'a> {
+struct PaxosExplorer<'a> {
     instance: &'a Instance,
-    states: Numbers<Agreement>,
-    messages: Numbers<Envelope>,
+    states: Interner<PaxosInstance>,
+    messages: Interner<Envelope>,
     inboxes: Vec<Inbox>,
-    votes: Votes,
-    delivered: HashMap<(u16, u16), Rc<Step>>,
-    proposed: HashMap<(u16, Vec<u16>), Proposals>,
-    own: HashMap<u16, OwnSteps>,
+    votes: PhaseTwoIndex,
+    delivery_cache: HashMap<(u16, u16), Rc<Step>>,
+    proposal_cache: HashMap<(u16, Vec<u16>), Proposals>,
+    spontaneous_cache: HashMap<u16, SpontaneousSteps>,
 }
 
 type Proposals = Rc<Vec<Rc<Step>>>;
-type OwnSteps = Rc<Vec<(Action, Rc<Step>)>>;
+type SpontaneousSteps = Rc<Vec<(Action, Rc<Step>)>>;
 
 /// Bit sets of all known messages addressed to one server, whether or not they have been sent in the current state.
 #[derive(Default)]
 struct Inbox {
-    promises: Bits,
-    accepts: Bits,
-    others: Bits,
+    promises: MessageBitSet,
+    accepts: MessageBitSet,
+    others: MessageBitSet,
 }
 
 /// Explores `instance` until every state has been visited or an invariant is violated.
-fn explore(instance: &Instance) -> Explored {
-    let mut explorer = Explorer {
+fn explore(instance: &Instance) -> PaxosCheckResult {
+    let mut explorer = PaxosExplorer {
         instance,
-        states: Numbers::new(),
-        messages: Numbers::new(),
+        states: Interner::new(),
+        messages: Interner::new(),
         inboxes: (0..instance.servers).map(|_| Inbox::default()).collect(),
-        votes: Votes::default(),
-        delivered: HashMap::new(),
-        proposed: HashMap::new(),
-        own: HashMap::new(),
+        votes: PhaseTwoIndex::default(),
+        delivery_cache: HashMap::new(),
+        proposal_cache: HashMap::new(),
+        spontaneous_cache: HashMap::new(),
     };
     explorer.search()
 }
 
-impl Explorer<'_> {
-    fn search(&mut self) -> Explored {
-        let mut start = World { servers: [0; 6], sent: [0; WORDS] };
+impl PaxosExplorer<'_> {
+    fn search(&mut self) -> PaxosCheckResult {
+        let mut start = PaxosModelState { servers: [0; 6], sent: [0; BIT_SET_WORDS] };
         for server in 0..self.instance.servers {
-            start.servers[server] = self.states.number(Agreement::new(FoundingRecord::blank(key(server))));
+            start.servers[server] =
+                self.states.intern(PaxosInstance::new(BootstrapRecord::blank(key(server))));
         }
-        let mut seen = Seen::from_iter([(start, 0_u32)]);
-        let mut ways = vec![Way { before: 0, server: 0, action: Action::Start }];
+        let mut seen = VisitedPaxosStates::from_iter([(start, 0_u32)]);
+        let mut ways = vec![PaxosTraceEdge { predecessor: 0, server: 0, action: Action::Start }];
         let mut queue = VecDeque::from([start]);
         while let Some(world) = queue.pop_front() {
             let here = seen[&world];
             if let Err(broken) = self.votes.check(&world, self.instance) {
-                let trace = verdict::trace(&self.messages.things, &seen, &ways, here);
-                return Explored { states: seen.len(), violation: Some(format!("{trace}{broken}")) };
+                let trace = verdict::trace(&self.messages.values, &seen, &ways, here);
+                return PaxosCheckResult { states: seen.len(), violation: Some(format!("{trace}{broken}")) };
             }
             for server in 0..self.instance.servers {
                 for (action, step) in self.steps(&world, server) {
@@ -140,25 +144,29 @@ impl Explorer<'_> {
                     }
                     let count = u32::try_from(seen.len()).unwrap();
                     seen.entry(next).or_insert_with(|| {
-                        ways.push(Way { before: here, server: u8::try_from(server).unwrap(), action });
+                        ways.push(PaxosTraceEdge {
+                            predecessor: here,
+                            server: u8::try_from(server).unwrap(),
+                            action,
+                        });
                         queue.push_back(next);
                         count
                     });
                 }
             }
         }
-        Explored { states: seen.len(), violation: None }
+        PaxosCheckResult { states: seen.len(), violation: None }
     }
 
     /// Returns every transition that `server` can make in `world`.
-    fn steps(&mut self, world: &World, server: usize) -> Vec<(Action, Rc<Step>)> {
+    fn steps(&mut self, world: &PaxosModelState, server: usize) -> Vec<(Action, Rc<Step>)> {
         let state = world.servers[server];
-        let mut steps = self.own_steps(state, server).to_vec();
+        let mut steps = self.spontaneous_steps(state, server).to_vec();
         for message in world.sent_of(&self.inboxes[server].others) {
             let step = self.deliver(state, server, message);
             if self.instance.mutant == Some(Mutant::ReplyBeforeFsync) {
-                let crashed = Agreement::new(self.states.things[usize::from(state)].record().clone());
-                let crashed = Step { state: self.states.number(crashed), sent: step.sent.clone() };
+                let crashed = PaxosInstance::new(self.states.values[usize::from(state)].record().clone());
+                let crashed = Step { state: self.states.intern(crashed), sent: step.sent.clone() };
                 steps.push((Action::Mutate, Rc::new(crashed)));
             }
             steps.push((Action::Deliver(message), step));
@@ -177,12 +185,12 @@ impl Explorer<'_> {
 
     /// Interns a message, adds it to the recipient's inbox, and returns its number.
     fn post(&mut self, from: usize, to: usize, body: Body) -> u16 {
-        let known = self.messages.things.len();
-        let number = self.messages.number(Envelope { from, to, body });
+        let known = self.messages.values.len();
+        let number = self.messages.intern(Envelope { from, to, body });
         if usize::from(number) == known {
-            self.votes.note(known, &self.messages.things[known]);
+            self.votes.index_message(known, &self.messages.values[known]);
             let inbox = &mut self.inboxes[to];
-            let kind = match &self.messages.things[known].body {
+            let kind = match &self.messages.values[known].body {
                 Body::Promise(_) => &mut inbox.promises,
                 Body::Accepted(_) => &mut inbox.accepts,
                 Body::Prepare(_)
@@ -205,107 +213,106 @@ impl Explorer<'_> {
         &self,
         state: u16,
         server: usize,
-        action: impl FnOnce(&mut Agreement, &Participation<'_>) -> R,
-    ) -> (Agreement, R) {
-        let mut agreement = self.states.things[usize::from(state)].clone();
+        action: impl FnOnce(&mut PaxosInstance, &Participation<'_>) -> R,
+    ) -> (PaxosInstance, R) {
+        let mut paxos = self.states.values[usize::from(state)].clone();
         let me = founder(server);
         let name = name();
-        let counted = counted(self.instance.servers);
+        let counted = electorate_of(self.instance.servers);
         let part = Participation {
             cluster_name: &name,
             terms: Ok(&self.instance.terms),
             founder: &me,
             zone: None,
-            counted: &counted,
-            most: None,
+            electorate: &counted,
+            server_limit: None,
         };
-        let before = agreement.record().clone();
-        let result = action(&mut agreement, &part);
+        let before = paxos.record().clone();
+        let result = action(&mut paxos, &part);
         if self.instance.mutant.is_none() {
-            check_record(&before, agreement.record());
+            assert_record_is_monotonic(&before, paxos.record());
         }
-        (agreement, result)
+        (paxos, result)
     }
 
     /// Returns the transitions that need no incoming message, such as crashing or starting a ballot.
-    fn own_steps(&mut self, state: u16, server: usize) -> OwnSteps {
-        if let Some(steps) = self.own.get(&state) {
+    fn spontaneous_steps(&mut self, state: u16, server: usize) -> SpontaneousSteps {
+        if let Some(steps) = self.spontaneous_cache.get(&state) {
             return Rc::clone(steps);
         }
         let mut steps = Vec::new();
-        let agreement = self.states.things[usize::from(state)].clone();
-        let crashed = self.states.number(Agreement::new(agreement.record().clone()));
+        let paxos = self.states.values[usize::from(state)].clone();
+        let crashed = self.states.intern(PaxosInstance::new(paxos.record().clone()));
         if crashed != state {
             steps.push((Action::Crash, Rc::new(Step { state: crashed, sent: Vec::new() })));
         }
-        for (round, _) in (1_u64..).zip(self.instance.owners).filter(|(_, owner)| **owner == server) {
-            let (begun, ballot) = self.run(state, server, |agreement, part| agreement.begin(round - 1, part));
+        for (round, _) in (1_u64..).zip(self.instance.proposers).filter(|(_, owner)| **owner == server) {
+            let (begun, ballot) = self.run(state, server, |paxos, part| paxos.start_round(round - 1, part));
             if ballot.is_none_or(|ballot| ballot.round != round) {
                 continue;
             }
-            let campaign = begun.campaign().cloned().unwrap();
+            let campaign = begun.round().cloned().unwrap();
             let body = Body::Prepare(campaign.prepare(&self.instance.terms));
             let sent = self.send_all(server, |_| true, &body);
             if self.instance.mutant == Some(Mutant::PrepareBeforeFsync) {
                 let mut unwritten = begun.clone();
-                *unwritten.record_mut() = agreement.record().clone();
-                let unwritten = Step { state: self.states.number(unwritten), sent: sent.clone() };
+                *unwritten.record_mut() = paxos.record().clone();
+                let unwritten = Step { state: self.states.intern(unwritten), sent: sent.clone() };
                 steps.push((Action::Mutate, Rc::new(unwritten)));
             }
-            steps.push((Action::Begin, Rc::new(Step { state: self.states.number(begun), sent })));
+            steps.push((Action::Begin, Rc::new(Step { state: self.states.intern(begun), sent })));
         }
-        if self.instance.relaxed && agreement.campaign().is_some_and(is_accepting) {
-            let (relaxed, ()) = self.run(state, server, |agreement, part| agreement.relax(part));
+        if self.instance.relaxed && paxos.round().is_some_and(is_accepting) {
+            let (relaxed, ()) = self.run(state, server, |paxos, part| paxos.relax(part));
             let step = self.second_phase(server, relaxed);
             steps.push((Action::Relax, Rc::new(step)));
         }
-        let wiped = || Agreement::new(FoundingRecord::blank(key(server)));
+        let wiped = || PaxosInstance::new(BootstrapRecord::blank(key(server)));
         if self.instance.mutant == Some(Mutant::WipedDisk) {
-            let wiped = self.states.number(wiped());
+            let wiped = self.states.intern(wiped());
             steps.push((Action::Mutate, Rc::new(Step { state: wiped, sent: Vec::new() })));
         }
-        if self.instance.forgets {
+        if self.instance.loses_votes {
             let mut doubted = wiped();
-            doubted.doubt(Doubt::Copied);
-            let doubted = self.states.number(doubted);
+            doubted.distrust_record(UntrustedRecord::Copied);
+            let doubted = self.states.intern(doubted);
             steps.push((Action::Forget, Rc::new(Step { state: doubted, sent: Vec::new() })));
         }
         let steps = Rc::new(steps);
-        self.own.insert(state, Rc::clone(&steps));
+        self.spontaneous_cache.insert(state, Rc::clone(&steps));
         steps
     }
 
     /// Delivers `message` to `server`, and returns the resulting transition.
     fn deliver(&mut self, state: u16, server: usize, message: u16) -> Rc<Step> {
-        if let Some(step) = self.delivered.get(&(state, message)) {
+        if let Some(step) = self.delivery_cache.get(&(state, message)) {
             return Rc::clone(step);
         }
-        let envelope = self.messages.things[usize::from(message)].clone();
+        let envelope = self.messages.values[usize::from(message)].clone();
         let below = self.instance.mutant == Some(Mutant::AcceptBelowPromise);
-        let (agreement, answer) = if let (Body::Accept(accept), true) = (&envelope.body, below) {
-            let mut forgetful = self.states.things[usize::from(state)].clone();
+        let (paxos, answer) = if let (Body::Accept(accept), true) = (&envelope.body, below) {
+            let mut forgetful = self.states.values[usize::from(state)].clone();
             let promised = forgetful.record().promised;
             forgetful.record_mut().promised = promised.min(Some(accept.ballot));
-            let forgetful = self.states.number(forgetful);
-            let (mut agreement, answer) = self.run(forgetful, server, |agreement, part| {
-                agreement.receive(id(envelope.from), &envelope.body, part)
-            });
-            let record = agreement.record_mut();
+            let forgetful = self.states.intern(forgetful);
+            let (mut paxos, answer) = self
+                .run(forgetful, server, |paxos, part| paxos.receive(id(envelope.from), &envelope.body, part));
+            let record = paxos.record_mut();
             record.promised = record.promised.max(promised);
-            (agreement, answer)
+            (paxos, answer)
         } else {
-            self.run(state, server, |agreement, part| {
+            self.run(state, server, |paxos, part| {
                 if let Body::Known(theirs) = &envelope.body {
-                    agreement.learn(theirs, part.cluster_name, Words::Here);
+                    paxos.learn(theirs, part.cluster_name, DirectiveScope::Here);
                 }
-                agreement.receive(id(envelope.from), &envelope.body, part)
+                paxos.receive(id(envelope.from), &envelope.body, part)
             })
         };
         let answer =
             answer.filter(|body| !matches!(body, Body::Nack(_))).map(|body| self.corrupt(server, body));
         let sent = answer.map(|body| self.post(server, envelope.from, body)).into_iter().collect();
-        let step = Rc::new(Step { state: self.states.number(agreement), sent });
-        self.delivered.insert((state, message), Rc::clone(&step));
+        let step = Rc::new(Step { state: self.states.intern(paxos), sent });
+        self.delivery_cache.insert((state, message), Rc::clone(&step));
         step
     }
 
@@ -321,10 +328,10 @@ impl Explorer<'_> {
     /// Returns a transition for every initial configuration that `server` can propose from some subset of the promises
     /// sent to it.
     fn propose(&mut self, state: u16, server: usize, promises: Vec<u16>) -> Proposals {
-        if !self.states.things[usize::from(state)].campaign().is_some_and(Campaign::is_preparing) {
+        if !self.states.values[usize::from(state)].round().is_some_and(PaxosRound::is_preparing) {
             return Rc::default();
         }
-        if let Some(steps) = self.proposed.get(&(state, promises.clone())) {
+        if let Some(steps) = self.proposal_cache.get(&(state, promises.clone())) {
             return Rc::clone(steps);
         }
         let mut steps = Vec::new();
@@ -341,7 +348,7 @@ impl Explorer<'_> {
             }
         }
         let steps = Rc::new(steps);
-        self.proposed.insert((state, promises), Rc::clone(&steps));
+        self.proposal_cache.insert((state, promises), Rc::clone(&steps));
         steps
     }
 
@@ -364,23 +371,23 @@ impl Explorer<'_> {
         relaxed: bool,
         steps: &mut Vec<Rc<Step>>,
     ) {
-        let terms = self.instance.terms.clone();
+        let expectation = self.instance.terms.clone();
         let mutant = self.instance.mutant;
-        let (mut gathered, ()) = self.run(state, server, |agreement, part| {
+        let (mut gathered, ()) = self.run(state, server, |paxos, part| {
             for message in counted {
-                let envelope = &self.messages.things[usize::from(*message)];
-                agreement.receive(id(envelope.from), &envelope.body, part);
+                let envelope = &self.messages.values[usize::from(*message)];
+                paxos.receive(id(envelope.from), &envelope.body, part);
             }
             if relaxed {
-                agreement.relax(part);
+                paxos.relax(part);
             }
         });
-        let campaign = gathered.campaign_mut().unwrap();
-        let ballot = campaign.ballot();
+        let round = gathered.round_mut().unwrap();
+        let ballot = round.ballot();
         if mutant == Some(Mutant::TakeOverWithoutFounders) {
-            campaign.relax();
+            round.relax();
         }
-        let Some(promises) = campaign.promises_mut() else {
+        let Some(promises) = round.promises_mut() else {
             return;
         };
         if mutant == Some(Mutant::OwnValue) {
@@ -388,7 +395,7 @@ impl Explorer<'_> {
         }
         if mutant == Some(Mutant::FoundersFromOutside) && !forged.is_empty() {
             let taken_over = promises.values().any(|promise| promise.accepted.is_some());
-            if taken_over || promises.len() < terms.quorum() {
+            if taken_over || promises.len() < expectation.quorum() {
                 return;
             }
         }
@@ -400,22 +407,22 @@ impl Explorer<'_> {
                 zone: None,
             });
         }
-        let promised: Vec<NodeId> = match &terms {
-            Terms::Named(named) => named.ids().iter().copied().collect(),
-            Terms::Count(_) => promises.keys().copied().collect(),
+        let promised: Vec<NodeId> = match &expectation {
+            FounderExpectation::Named(named) => named.ids().iter().copied().collect(),
+            FounderExpectation::Count(_) => promises.keys().copied().collect(),
         };
-        let gathered = self.states.number(gathered);
-        for choice in choices(&promised, terms.expect()) {
+        let gathered = self.states.intern(gathered);
+        for choice in subsets_of_size(&promised, expectation.expect()) {
             let mut asked = false;
-            let (mut proposed, done) = self.run(gathered, server, |agreement, part| {
-                agreement.propose(part, |_| {
+            let (mut proposed, done) = self.run(gathered, server, |paxos, part| {
+                paxos.propose(part, |_| {
                     asked = true;
                     Some(choice.iter().map(|id| (0..6).map(founder).find(|f| f.id == *id).unwrap()).collect())
                 })
             });
             if done {
                 if mutant == Some(Mutant::TakeOverWithoutFounders) {
-                    proposed.campaign_mut().unwrap().make_strict();
+                    proposed.round_mut().unwrap().make_strict();
                 }
                 let step = Rc::new(self.second_phase(server, proposed));
                 if !steps.contains(&step) {
@@ -429,34 +436,34 @@ impl Explorer<'_> {
     }
 
     /// Sends the `Accept` messages of a ballot whose value is fixed. If the proposer has nothing left to do but count
-    /// acceptances, the ballot is dropped as in a crash, because [`Votes::check`] does the counting.
-    fn second_phase(&mut self, server: usize, mut agreement: Agreement) -> Step {
-        let campaign = agreement.campaign().cloned().unwrap();
-        let accept = campaign.accept(&self.instance.terms).unwrap();
-        let (ballot, founding) = (accept.ballot, accept.founding.clone());
+    /// acceptances, the ballot is dropped as in a crash, because [`PhaseTwoIndex::check`] does the counting.
+    fn second_phase(&mut self, server: usize, mut paxos: PaxosInstance) -> Step {
+        let round = paxos.round().cloned().unwrap();
+        let accept = round.accept(&self.instance.terms).unwrap();
+        let (ballot, initial_config) = (accept.ballot, accept.founding.clone());
         let body = Body::Accept(Box::new(accept));
-        let mut sent = self.send_all(server, |to| campaign.asks_to_accept(to), &body);
-        if campaign.has_answered(id(server)) {
-            let own = acceptance(server, ballot, &self.instance.terms, &founding);
+        let mut sent = self.send_all(server, |to| round.should_send_accept(to), &body);
+        if round.has_responded(id(server)) {
+            let own = acceptance(server, ballot, &self.instance.terms, &initial_config);
             sent.push(self.post(server, server, Body::Accepted(own.into())));
         }
-        let relaxes = self.instance.relaxed && !campaign.is_relaxed();
+        let relaxes = self.instance.relaxed && !round.is_relaxed();
         if !relaxes && !self.instance.learning {
-            agreement.abandon();
+            paxos.abandon_round();
         }
-        Step { state: self.states.number(agreement), sent }
+        Step { state: self.states.intern(paxos), sent }
     }
 
     fn conclude(&mut self, state: u16, server: usize, accepts: &[u16]) -> Option<Step> {
-        let (agreement, known) = self.run(state, server, |agreement, part| {
+        let (paxos, known) = self.run(state, server, |paxos, part| {
             for message in accepts {
-                let envelope = &self.messages.things[usize::from(*message)];
-                agreement.receive(id(envelope.from), &envelope.body, part);
+                let envelope = &self.messages.values[usize::from(*message)];
+                paxos.receive(id(envelope.from), &envelope.body, part);
             }
-            agreement.conclude(part).cloned()
+            paxos.conclude(part).cloned()
         });
         let sent = self.send_all(server, |_| true, &Body::Known(Box::new(known?)));
-        Some(Step { state: self.states.number(agreement), sent })
+        Some(Step { state: self.states.intern(paxos), sent })
     }
 
     fn send_all(&mut self, from: usize, wanted: impl Fn(NodeId) -> bool, body: &Body) -> Vec<u16> {
@@ -467,15 +474,15 @@ impl Explorer<'_> {
     }
 }
 
-fn is_accepting(campaign: &Campaign) -> bool {
-    !campaign.is_relaxed() && !campaign.is_preparing()
+fn is_accepting(round: &PaxosRound) -> bool {
+    !round.is_relaxed() && !round.is_preparing()
 }
 
 /// Asserts that persistent state is monotonic: no promise, acceptance or learnt configuration is ever lost.
-fn check_record(before: &FoundingRecord, after: &FoundingRecord) {
+fn assert_record_is_monotonic(before: &BootstrapRecord, after: &BootstrapRecord) {
     assert_eq!(before.node_id(), after.node_id());
     assert!(before.promised <= after.promised, "a promise was taken back");
-    let ballot = |record: &FoundingRecord| record.accepted.as_ref().map(|accepted| accepted.ballot);
+    let ballot = |record: &BootstrapRecord| record.accepted.as_ref().map(|accepted| accepted.ballot);
     assert!(ballot(before) <= ballot(after), "an accept was taken back");
     assert!(ballot(after) <= after.promised, "accepted without a promise");
     let knows = |id| after.knowledge.foundings.contains_key(id);
@@ -483,7 +490,7 @@ fn check_record(before: &FoundingRecord, after: &FoundingRecord) {
 }
 
 /// Returns every subset of `from` with `count` elements.
-fn choices(from: &[NodeId], count: usize) -> Vec<Vec<NodeId>> {
+fn subsets_of_size(from: &[NodeId], count: usize) -> Vec<Vec<NodeId>> {
     (0..1_u32 << from.len())
         .filter(|subset| subset.count_ones() as usize == count)
         .map(|subset| {

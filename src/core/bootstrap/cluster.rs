@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     cbor,
-    founding::{ClusterId, Founder, Founding},
+    founding::{ClusterId, Founder, InitialConfig},
 };
 use crate::node::{Endpoints, NodeId, NodeName};
 
@@ -21,7 +21,7 @@ pub struct Cluster {
     pub id: ClusterId,
     /// The initial configuration; `None` if the cluster existed before its agents and is known only from reports.
     #[n(1)]
-    pub founding: Option<Founding>,
+    pub founding: Option<InitialConfig>,
     /// The current voters. These are the founders until a server reports a voter list.
     #[n(2)]
     pub voters: Vec<Voter>,
@@ -71,7 +71,7 @@ impl Voter {
     }
 
     /// Returns true if both entries refer to the same voter. Compares ids, or endpoints if neither has an id.
-    pub(super) fn names_the_same(&self, other: &Self) -> bool {
+    pub(super) fn is_same_voter(&self, other: &Self) -> bool {
         match (self.id, other.id) {
             (Some(one), Some(other)) => one == other,
             _ => self.id == other.id && self.endpoints == other.endpoints,
@@ -101,17 +101,23 @@ impl fmt::Display for Voter {
 
 impl Cluster {
     /// Creates a newly bootstrapped cluster, whose voters are its founders.
-    pub fn founded(founding: Founding) -> Self {
+    pub fn founded(initial_config: InitialConfig) -> Self {
         let voters = (1..)
-            .zip(founding.founders())
+            .zip(initial_config.founders())
             .map(|(ordinal, founder)| Voter::founder(ordinal, founder))
             .collect();
-        Self { id: founding.id(), founding: Some(founding), voters, config_index: 0, established: false }
+        Self {
+            id: initial_config.id(),
+            founding: Some(initial_config),
+            voters,
+            config_index: 0,
+            established: false,
+        }
     }
 
     /// Returns true if the node `id` is one of the founders.
     pub(super) fn has_founder(&self, id: NodeId) -> bool {
-        self.founding.as_ref().is_some_and(|founding| founding.founder(id).is_some())
+        self.founding.as_ref().is_some_and(|initial_config| initial_config.founder(id).is_some())
     }
 
     /// Returns true if the node `id` is a founder or a voter, and is therefore trusted on membership.
@@ -139,13 +145,13 @@ mod tests {
     };
 
     #[test]
-    fn a_voter_is_known_by_its_id_and_without_one_by_its_endpoints() {
+    fn voter_is_identified_by_id_or_else_by_endpoints() {
         let voter = Voter::founder(1, &founder(1));
         let moved = Voter { endpoints: founder(2).endpoints, ..voter.clone() };
-        assert!(voter.names_the_same(&moved));
+        assert!(voter.is_same_voter(&moved));
         let [unknown, other] = [&voter, &moved].map(|voter| Voter { id: None, name: None, ..voter.clone() });
-        assert!(unknown.names_the_same(&unknown) && !unknown.names_the_same(&other));
-        assert!(!unknown.names_the_same(&voter), "one has an id");
+        assert!(unknown.is_same_voter(&unknown) && !unknown.is_same_voter(&other));
+        assert!(!unknown.is_same_voter(&voter), "one has an id");
         assert!(unknown.is(id(7), &founder(1).endpoints) && !unknown.is(id(7), &founder(2).endpoints));
         assert!(voter.is(id(1), &founder(2).endpoints) && !voter.is(id(2), &founder(1).endpoints));
         assert_eq!(voter.to_string(), "b");
@@ -154,9 +160,9 @@ mod tests {
     }
 
     #[test]
-    fn founders_and_voters_have_a_say() {
+    fn founders_and_voters_have_membership_authority() {
         let ballot = Ballot { round: 1, node: id(1) };
-        let cluster = Cluster::founded(Founding::new(&name(), ballot, vec![founder(1)], None));
+        let cluster = Cluster::founded(InitialConfig::new(&name(), ballot, vec![founder(1)], None));
         let voters = vec![Voter::founder(1, &founder(2))];
         let cluster = Cluster { voters, ..cluster };
         assert_eq!([1, 2, 3].map(|server| cluster.has_say(id(server))), [true, true, false]);

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use super::{founding::ClusterId, knowledge::Words, terms::Terms};
+use super::{founding::ClusterId, knowledge::DirectiveScope, terms::FounderExpectation};
 use crate::node::{ClusterName, Endpoints, NodeName, Role};
 
 /// The bootstrap configuration of one agent.
@@ -21,22 +21,22 @@ pub struct Config {
     /// Zone of this node, such as a data centre; founders are spread over zones.
     pub zone: Option<String>,
     /// The expected number or ids of the founders; `None` if this agent never bootstraps a cluster.
-    pub terms: Option<Terms>,
+    pub terms: Option<FounderExpectation>,
     /// This agent's permission to bootstrap a cluster, or only to join one.
-    pub admission: Admission,
+    pub admission: BootstrapPolicy,
     /// The way in which this kind of server is added to an existing cluster.
-    pub entry: Entry,
+    pub entry: ServerJoinMethod,
     /// Treatment of a seed that does not answer.
     pub seed_gate: SeedGate,
     /// The scope of operator directives. Those from other nodes are trusted only with a gossip encryption key.
-    pub words: Words,
+    pub words: DirectiveScope,
     /// The timeouts and backoff for ballots.
     pub timing: BallotTiming,
 }
 
 /// An agent's permission to bootstrap a new cluster, or only to join an existing one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Admission {
+pub enum BootstrapPolicy {
     /// Bootstrap a cluster, or join one that already exists.
     Found,
     /// `--join-only`: only join a cluster that other servers bootstrapped.
@@ -47,7 +47,7 @@ pub enum Admission {
 
 /// The way in which a new server is added to an existing cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Entry {
+pub enum ServerJoinMethod {
     /// The server is started immediately, and its operator or the server itself arranges its membership.
     Free,
     /// The leader's agent adds the server to the cluster configuration before it is started.

@@ -5,12 +5,12 @@ use std::{collections::BTreeSet, fmt};
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::{founding::ClusterId, listing::Listing};
+use super::{founding::ClusterId, listing::DisplayList};
 
 /// A founder's reply to an operator override: acceptance, or the reason for refusing.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(rename_all = "snake_case")]
-pub enum Consent {
+pub enum OverrideReply {
     /// The founder has accepted the override. This is irrevocable.
     #[n(0)]
     Accepted,
@@ -23,7 +23,7 @@ pub enum Consent {
     /// Refused: the founder's server has been started or has data.
     #[n(3)]
     Begun,
-    /// Refused: the founder no longer votes because its record is untrusted. See [`Doubt`](super::Doubt).
+    /// Refused: the founder no longer votes because its record is untrusted. See [`UntrustedRecord`](super::UntrustedRecord).
     #[n(4)]
     Doubted,
     /// Refused: there is no gossip key, so the founder accepts only an override issued at its own agent.
@@ -31,13 +31,13 @@ pub enum Consent {
     Unsaid,
 }
 
-impl fmt::Display for Consent {
+impl fmt::Display for OverrideReply {
     /// Writes the reply as a phrase that follows the founder's name.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Accepted => f.write_str("has accepted"),
             Self::Unnamed(clusters) => {
-                let clusters = Listing(clusters.iter().copied().collect());
+                let clusters = DisplayList(clusters.iter().copied().collect());
                 write!(f, "knows cluster {clusters}, which this override does not replace")
             }
             Self::Established(cluster) => write!(f, "knows that cluster {cluster} is already established"),

@@ -16,14 +16,14 @@ const MAX_ENTRIES: u64 = 4_096;
 
 /// The servers that may cast, or may have cast, a Paxos vote.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Counted {
+pub struct Electorate {
     /// Servers with a known node id, each with its agent's address.
     pub ids: BTreeMap<NodeId, SocketAddr>,
     /// Seed addresses that a discovery provider lists but that have never answered.
     pub silent: BTreeSet<SocketAddr>,
 }
 
-impl Counted {
+impl Electorate {
     /// Returns the number of distinct servers. An unanswered address that belongs to a known server is not counted
     /// twice.
     pub fn len(&self) -> usize {
@@ -37,21 +37,21 @@ impl Counted {
     }
 
     /// Adds the servers in `other` to this set.
-    pub(super) fn add(&mut self, other: &Self) {
+    pub(super) fn merge(&mut self, other: &Self) {
         other.ids.iter().for_each(|(id, addr)| _ = self.ids.entry(*id).or_insert(*addr));
         self.silent.extend(&other.silent);
     }
 
     /// Returns the union of both sets.
-    pub(super) fn with(&self, other: &Self) -> Self {
+    pub(super) fn union(&self, other: &Self) -> Self {
         let mut both = self.clone();
-        both.add(other);
+        both.merge(other);
         both
     }
 }
 
 /// Encoded as a two-element array: a map from id to address, and a list of unanswered addresses.
-impl<C> Encode<C> for Counted {
+impl<C> Encode<C> for Electorate {
     fn encode<W: minicbor::encode::Write>(
         &self,
         e: &mut minicbor::Encoder<W>,
@@ -67,7 +67,7 @@ impl<C> Encode<C> for Counted {
     }
 }
 
-impl<'b, C> Decode<'b, C> for Counted {
+impl<'b, C> Decode<'b, C> for Electorate {
     fn decode(d: &mut minicbor::Decoder<'b>, context: &mut C) -> Result<Self, minicbor::decode::Error> {
         let bounded = |length: Option<u64>| {
             length
@@ -77,15 +77,15 @@ impl<'b, C> Decode<'b, C> for Counted {
         if d.array()? != Some(2) {
             return Err(minicbor::decode::Error::message("not a pair of ids and addresses"));
         }
-        let mut counted = Self::default();
+        let mut electorate = Self::default();
         for _ in 0..bounded(d.map()?)? {
             let id = cbor::node_id::decode(d, context)?;
-            counted.ids.insert(id, cbor::text::decode(d, context)?);
+            electorate.ids.insert(id, cbor::text::decode(d, context)?);
         }
         for _ in 0..bounded(d.array()?)? {
-            counted.silent.insert(cbor::text::decode(d, context)?);
+            electorate.silent.insert(cbor::text::decode(d, context)?);
         }
-        Ok(counted)
+        Ok(electorate)
     }
 }
 
@@ -94,12 +94,12 @@ mod tests {
     use super::{super::fixture::id, *};
 
     #[test]
-    fn an_address_at_which_a_known_server_lives_counts_once() {
+    fn seed_address_of_known_server_is_counted_once() {
         let addr = |last: u8| SocketAddr::from(([10, 0, 0, last], 7946));
-        let ours = Counted { ids: [(id(0), addr(1))].into(), silent: [addr(2)].into() };
-        let theirs = Counted { ids: [(id(1), addr(2))].into(), silent: [addr(1), addr(3)].into() };
-        assert_eq!((ours.len(), theirs.len(), ours.with(&theirs).len()), (2, 3, 3));
+        let ours = Electorate { ids: [(id(0), addr(1))].into(), silent: [addr(2)].into() };
+        let theirs = Electorate { ids: [(id(1), addr(2))].into(), silent: [addr(1), addr(3)].into() };
+        assert_eq!((ours.len(), theirs.len(), ours.union(&theirs).len()), (2, 3, 3));
         let bytes = minicbor::to_vec(&theirs).unwrap();
-        assert_eq!(minicbor::decode::<Counted>(&bytes).unwrap(), theirs);
+        assert_eq!(minicbor::decode::<Electorate>(&bytes).unwrap(), theirs);
     }
 }

@@ -4,39 +4,39 @@ use std::{collections::BTreeSet, time::Instant};
 
 use super::{
     Bootstrap,
-    admittance::Admittance,
+    admittance::AdmissionStatus,
     belonging,
     cluster::Cluster,
     config::Config,
-    consent::Consent,
-    decision::Outcome,
+    consent::OverrideReply,
+    decision::DecisionOutcome,
     departure,
-    difference::Difference,
+    difference::StateSyncAction,
     founding::ClusterId,
     holding,
-    knowledge::Knowledge,
+    knowledge::ReplicatedState,
     legacy::progress,
-    look::Questions,
-    message::{Answer, Body, Looked},
-    notes::{Blank, Notes},
+    look::EmptyDataRequests,
+    message::{Body, EmptyDataProbe, ReplicatedStateResponse},
+    notes::{EmptyServerClass, StartHistory},
     operator::{self, DataLoss, OverrideRefused},
-    pace::TOLD_AT_ONCE,
+    pace::MAX_PEERS_PER_BATCH,
     proposer::Proposer,
-    protocols::Protocols,
-    readiness::Readiness,
+    protocols::ProtocolCheckResults,
+    readiness::BallotPreconditions,
     reason::Reason,
     report::{GroupReport, ListIndex},
     server::{EstablishedReport, ReportRefused, ServerReport, VoterRef},
-    situation::Looking,
-    speaker::Speaker,
-    word::Said,
+    situation::EmptyDataCheckStatus,
+    speaker::Author,
+    word::DirectiveAction,
 };
 use crate::node::NodeId;
 
 impl Bootstrap {
     /// Stores the results of the protocol checks. They take effect with the next input.
-    pub(crate) fn set_protocols(&mut self, protocols: Protocols) {
-        self.situation.set_protocols(protocols);
+    pub(crate) fn set_protocols(&mut self, protocols: ProtocolCheckResults) {
+        self.inputs.set_protocols(protocols);
     }
 
     /// Proposes an override: a new cluster with exactly these founders, which replaces all clusters known to this node.
@@ -52,30 +52,30 @@ impl Bootstrap {
         &mut self,
         founders: &BTreeSet<NodeId>,
         loss: DataLoss,
-        by: Speaker,
+        by: Author,
         now: Instant,
     ) -> Result<ClusterId, OverrideRefused> {
-        if self.situation.fault().is_some() {
+        if self.inputs.fault().is_some() {
             return Err(OverrideRefused::Fault);
         }
-        if belonging::bypasses_founders(founders, &self.situation, self.outcome.cluster.as_ref()) {
+        if belonging::bypasses_founders(founders, &self.inputs, self.outcome.cluster.as_ref()) {
             return Err(OverrideRefused::Nobody);
         }
-        let certificate = operator::overriding(
-            self.agreement.record(),
+        let certificate = operator::build_override(
+            self.paxos.record(),
             founders,
-            &self.situation.known_founders(),
-            self.pace.highest_round(),
+            &self.inputs.known_nodes(),
+            self.timers.highest_round(),
             loss,
             by,
-            self.situation.server_seen(now),
+            self.inputs.server_data_state(now),
         )?;
-        let (id, is_founder) = (certificate.id(), certificate.founder(self.agreement.me()).is_some());
-        self.agreement.found(certificate);
+        let (id, is_founder) = (certificate.id(), certificate.founder(self.paxos.me()).is_some());
+        self.paxos.store_certificate(certificate);
         if is_founder {
-            self.agreement.report(|own| _ = own.consents.insert(id, Consent::Accepted));
+            self.paxos.update_report(|own| _ = own.consents.insert(id, OverrideReply::Accepted));
         }
-        self.tell_all();
+        self.broadcast_state();
         self.finish_input(now);
         Ok(id)
     }
@@ -84,128 +84,141 @@ impl Bootstrap {
     pub fn server_attests(&mut self, report: ServerReport, now: Instant) {
         // A one-off report comes from a launcher that is waiting to start the server.
         if report.once && !report.has_state {
-            self.situation.note_wait(now);
+            self.inputs.record_waiting(now);
         }
         if report.has_state {
-            self.situation.end_wait();
+            self.inputs.end_wait();
         }
-        let report = holding::attribute(report, &self.situation, &self.outcome.decision);
-        self.situation.set_server(report);
+        let report = holding::infer_cluster_id(report, &self.inputs, &self.outcome.decision);
+        self.inputs.set_server(report);
         self.finish_input(now);
     }
 
     /// Like [`Self::server_attests`], but also records a `bootstrap` response to a periodic report, unless that would
     /// consume a successful check that no founder has data.
-    pub(crate) fn server_reports(&mut self, report: ServerReport, now: Instant) {
+    pub(crate) fn handle_server_report(&mut self, report: ServerReport, now: Instant) {
         let may_initialise = !report.once && !report.has_state;
         self.server_attests(report, now);
-        if may_initialise && self.outcome.decision.group().is_some() && !self.look.has_passed() {
+        if may_initialise && self.outcome.decision.group().is_some() && !self.empty_data_check.has_passed() {
             self.server_asks(None, now);
         }
     }
 
     /// Retracts the local server's report of its cluster and voters.
     pub fn retract(&mut self, now: Instant) {
-        self.agreement.report(|own| own.group = None);
-        progress::retract_rival(&mut self.agreement);
-        self.situation.set_misreported(None);
-        self.tell_all();
+        self.paxos.update_report(|own| own.group = None);
+        progress::retract_rival(&mut self.paxos);
+        self.inputs.set_misreported(None);
+        self.broadcast_state();
         self.finish_input(now);
     }
 
     /// Handles an unsolicited push of a peer's replicated state. If it has new entries, requests the state from that
     /// peer, because only a response to a request is trusted.
-    pub(super) fn hear_of(&mut self, from: NodeId, theirs: &Knowledge) {
-        let Config { cluster_name, words, .. } = self.situation.config();
-        if self.agreement.would_learn(theirs, cluster_name, *words) {
-            self.ask(from);
+    pub(super) fn handle_state_push(&mut self, from: NodeId, theirs: &ReplicatedState) {
+        let Config { cluster_name, words: scope, .. } = self.inputs.config();
+        if self.paxos.would_learn(theirs, cluster_name, *scope) {
+            self.request_state(from);
         }
     }
 
     /// Merges a peer's response to a state request. Only a host that received the request can know its random number.
     /// The author of a change has already broadcast it, so this node forwards it only to peers that still lack it after
     /// a delay.
-    pub(super) fn take_answer(&mut self, from: NodeId, answer: &Answer, now: Instant) {
-        let Config { cluster_name, words, .. } = self.situation.config();
-        if !self.pace.take_answer(from, answer.number) {
+    pub(super) fn handle_state_response(
+        &mut self,
+        from: NodeId,
+        response: &ReplicatedStateResponse,
+        now: Instant,
+    ) {
+        let Config { cluster_name, words: scope, .. } = self.inputs.config();
+        if !self.timers.complete_state_request(from, response.number) {
             return;
         }
-        self.guard.note_answer(from);
-        if self.agreement.learn(&answer.knowledge, cluster_name, *words) {
-            self.pace.note_told(&self.situation.others(), now);
+        self.rollback_guard.record_response(from);
+        if self.paxos.learn(&response.knowledge, cluster_name, *scope) {
+            self.timers.record_synced(&self.inputs.peer_ids(), now);
         }
     }
 
     pub(crate) fn config(&self) -> &Config {
-        self.situation.config()
+        self.inputs.config()
     }
 
     /// Requests a peer's replicated state.
-    fn ask(&mut self, id: NodeId) {
-        let number = self.pace.number_question(id);
+    fn request_state(&mut self, id: NodeId) {
+        let number = self.timers.state_request_nonce(id);
         self.outbox.push(id, Body::Ask(number));
     }
 
-    pub(super) fn take_report(&mut self, report: &EstablishedReport) -> Result<(), ReportRefused> {
+    pub(super) fn apply_established_report(
+        &mut self,
+        report: &EstablishedReport,
+    ) -> Result<(), ReportRefused> {
         let reported = report.cluster_id;
-        let record = self.agreement.record();
-        let standing = record.standing();
-        let is_alive = |id| self.situation.is_alive(id);
-        let known = belonging::meant(record, &self.situation, &standing).or(self.situation.pinned());
+        let record = self.paxos.record();
+        let active = record.active_clusters();
+        let is_alive = |id| self.inputs.is_alive(id);
+        let known =
+            belonging::select_own_cluster(record, &self.inputs, &active).or(self.inputs.pinned_cluster());
         if let Some(known) = known.filter(|known| *known != reported) {
             return Err(ReportRefused::OtherCluster { reported, known });
         }
-        let cluster = match standing.cluster(reported, &is_alive) {
+        let cluster = match active.cluster(reported, &is_alive) {
             Some(cluster) => cluster,
-            None if report.adopt || self.situation.server_holds_data() => Cluster::reported(reported),
+            None if report.adopt || self.inputs.server_holds_data() => Cluster::reported(reported),
             None => return Err(ReportRefused::Unknown(reported)),
         };
-        let voters =
-            progress::rename_voters(report, record).resolve(&cluster, &self.situation.known_founders())?;
+        let voters = progress::rename_voters(report, record).resolve(&cluster, &self.inputs.known_nodes())?;
         let before =
             record.own_report().and_then(|own| own.group.as_ref()).filter(|own| own.cluster_id == reported);
         let mut group = GroupReport {
             cluster_id: reported,
             index: ListIndex { is_given: true, value: report.config_index.unwrap_or(0) },
             voters,
-            heard: standing.heard(reported, &is_alive).filter(|heard| heard.reporter != record.node_id()),
+            heard: active
+                .voter_list_source(reported, &is_alive)
+                .filter(|heard| heard.reporter != record.node_id()),
             generation: before.map(|before| before.generation).unwrap_or_default(),
             highest_number: before.and_then(|before| before.highest_number).max(report.highest_number),
         };
         // A voter list generation set by an operator propagates through the reports of the voters that it retains.
-        let kept = standing.generation(reported, record.node_id(), &is_alive).unwrap_or_default();
+        let kept = active.generation(reported, record.node_id(), &is_alive).unwrap_or_default();
         group.generation = group.generation.max(kept);
-        if report.adopt && standing.clusters.contains_key(&reported) {
-            if !record.reading().may_report(reported, &is_alive) {
+        if report.adopt && active.clusters.contains_key(&reported) {
+            if !record.authority().may_report(reported, &is_alive) {
                 return Err(ReportRefused::NotNamed(reported));
             }
-            group.generation = record.reading().newest_generation(reported).next(&group.voters);
+            group.generation = record.authority().newest_generation(reported).next(&group.voters);
         }
         if report.config_index.is_none() {
-            let kept = before.filter(|before| !before.index.is_given && before.names_the_same(&group));
-            let next = || ListIndex { is_given: false, value: record.reading().next_own_index(reported) };
+            let kept = before.filter(|before| !before.index.is_given && before.has_same_voters(&group));
+            let next = || ListIndex {
+                is_given: false,
+                value: record.authority().next_agent_assigned_index(reported),
+            };
             group.index = kept.map_or_else(next, |before| before.index);
         }
         let group = progress::keep_voters(group, record);
-        self.situation.set_recovers(None);
+        self.inputs.set_recovering_cluster(None);
         // A server that was told to initialise and now reports its cluster must have been started.
-        if record.notes_of(reported).is_some_and(Notes::is_own) {
-            self.note_begun(reported, false);
+        if record.start_history(reported).is_some_and(StartHistory::may_have_started) {
+            self.record_server_started(reported, false);
         }
-        self.guard.waive(reported);
-        self.agreement.report(|own| own.group = Some(group));
-        self.tell_all();
+        self.rollback_guard.waive(reported);
+        self.paxos.update_report(|own| own.group = Some(group));
+        self.broadcast_state();
         Ok(())
     }
 
     /// Handles an admission status for the local server. It is accepted only from the agent of one of the cluster's
     /// founders or voters.
-    pub fn hear_admittance(&mut self, from: NodeId, word: Admittance, now: Instant) {
+    pub fn hear_admittance(&mut self, from: NodeId, word: AdmissionStatus, now: Instant) {
         let is_of = |cluster: &&Cluster| cluster.id == word.cluster_id;
         let named = self.outcome.cluster.as_ref().filter(is_of);
         let is_named = named.is_some_and(|cluster| cluster.has_say(from));
-        if is_named && word.is_sound() {
-            self.situation.hear_admittance(from, word, now);
+        if is_named && word.is_valid() {
+            self.inputs.set_admission_status(from, word, now);
             self.finish_input(now);
         }
     }
@@ -219,145 +232,162 @@ impl Bootstrap {
         let report = EstablishedReport {
             cluster_id,
             config_index: None,
-            voters: vec![VoterRef::Id(self.agreement.me()).into()],
+            voters: vec![VoterRef::Id(self.paxos.me()).into()],
             highest_number: None,
             adopt: true,
         };
-        self.take_report(&report)?;
-        self.situation.set_recovers(Some(cluster_id));
+        self.apply_established_report(&report)?;
+        self.inputs.set_recovering_cluster(Some(cluster_id));
         self.finish_input(now);
         Ok(())
     }
 
     /// Runs after every input: synchronises with peers, advances the ballot and recomputes the decision.
     pub(super) fn finish_input(&mut self, now: Instant) {
-        self.pace.clear_wake();
-        departure::remember_the_living(&mut self.agreement, &self.situation);
-        progress::rename_founders(&mut self.situation, self.agreement.record());
-        let standing = self.agreement.record().standing();
-        let knowledge = self.agreement.knowledge();
-        let mut settled = standing.settled_ids();
+        self.timers.clear_deadline();
+        departure::remove_tombstones_of_live_nodes(&mut self.paxos, &self.inputs);
+        progress::rename_founders(&mut self.inputs, self.paxos.record());
+        let active = self.paxos.record().active_clusters();
+        let state = self.paxos.replicated_state();
+        let mut settled = active.settled_ids();
         // A forgotten node that has returned may vote again, so it must still be counted.
-        settled.retain(|id| knowledge.retired.contains_key(id) || !self.situation.is_in_view(*id));
-        let forgotten = knowledge.forgotten();
-        self.situation.discount(&standing.spoken, &settled, &forgotten);
-        let knows_cluster = !standing.clusters.is_empty();
-        if self.situation.fault().is_none() {
-            self.tell_others(now);
+        settled.retain(|id| state.retired.contains_key(id) || !self.inputs.is_in_view(*id));
+        let forgotten = state.tombstones_by_node();
+        self.inputs.adjust_electorate(&active.directives, &settled, &forgotten);
+        let knows_cluster = !active.clusters.is_empty();
+        if self.inputs.fault().is_none() {
+            self.run_anti_entropy(now);
         }
-        self.weigh_offers(now);
-        self.waiting = if knows_cluster {
+        self.evaluate_overrides(now);
+        self.wait_reasons = if knows_cluster {
             Vec::new()
         } else {
-            self.review_refusal();
-            let readiness = Readiness::assess(&self.situation, &self.agreement, now);
-            let readiness = progress::explain(readiness, &self.situation, self.agreement.record());
-            let Self { situation, agreement, pace, outbox, .. } = self;
-            Proposer { situation, agreement, pace, outbox, now }.drive(readiness)
+            self.recheck_server_limit();
+            let readiness = BallotPreconditions::check(&self.inputs, &self.paxos, now);
+            let readiness =
+                progress::explain_unmigrated_founders(readiness, &self.inputs, self.paxos.record());
+            let Self { inputs: situation, paxos: agreement, timers: pace, outbox, .. } = self;
+            Proposer { inputs: situation, paxos: agreement, timers: pace, outbox, now }.drive(readiness)
         };
-        self.note_server(now);
-        let until = self.situation.end_admittance(now);
-        self.pace.wake_at(until);
-        self.drive_look(now);
-        self.outbox.commit(self.agreement.record());
+        self.record_server_state(now);
+        let until = self.inputs.expire_admission_status(now);
+        self.timers.wake_at(until);
+        self.drive_empty_data_check(now);
+        self.outbox.commit(self.paxos.record());
         self.decide();
     }
 
     /// Checks the local server's state and replies to the overrides that name this node as a founder.
-    fn weigh_offers(&mut self, now: Instant) {
-        let server = self.situation.server_seen(now);
-        if self.situation.fault().is_none() && self.agreement.weigh_offers(server) {
-            self.tell_all();
+    fn evaluate_overrides(&mut self, now: Instant) {
+        let server = self.inputs.server_data_state(now);
+        if self.inputs.fault().is_none() && self.paxos.evaluate_overrides(server) {
+            self.broadcast_state();
         }
     }
 
     /// Advances the rollback guard, then records the local server's report.
-    fn note_server(&mut self, now: Instant) {
-        let record = self.agreement.record();
-        let standing = record.standing();
-        let meant = belonging::meant(record, &self.situation, &standing);
-        let cluster = meant.and_then(|id| standing.cluster(id, &|id| self.situation.is_alive(id)));
-        let to_ask = self.guard.advance(cluster.as_ref(), record, &self.situation, now);
+    fn record_server_state(&mut self, now: Instant) {
+        let record = self.paxos.record();
+        let active = record.active_clusters();
+        let meant = belonging::select_own_cluster(record, &self.inputs, &active);
+        let cluster = meant.and_then(|id| active.cluster(id, &|id| self.inputs.is_alive(id)));
+        let to_ask = self.rollback_guard.advance(cluster.as_ref(), record, &self.inputs, now);
         let is_guarded =
-            cluster.as_ref().is_some_and(|it| self.guard.is_waiting(it, record, &self.situation));
-        self.pace.wake_at(self.guard.retry_at());
-        to_ask.into_iter().for_each(|id| self.ask(id));
-        let is_renamed = !is_guarded && progress::update_report(&mut self.agreement, &self.situation);
-        if holding::note(&mut self.agreement, &mut self.situation, cluster.as_ref(), is_guarded) || is_renamed
+            cluster.as_ref().is_some_and(|it| self.rollback_guard.is_waiting(it, record, &self.inputs));
+        self.timers.wake_at(self.rollback_guard.retry_at());
+        to_ask.into_iter().for_each(|id| self.request_state(id));
+        let is_renamed = !is_guarded && progress::update_report(&mut self.paxos, &self.inputs);
+        if holding::record_server_data(&mut self.paxos, &mut self.inputs, cluster.as_ref(), is_guarded)
+            || is_renamed
         {
-            self.tell_all();
+            self.broadcast_state();
         }
     }
 
     /// Removes from the last refused ballot the seeds that no longer count here, such as agents of another cluster. The next
     /// ballot asks the acceptors again, and they refuse it if they still count too many.
-    fn review_refusal(&mut self) {
+    fn recheck_server_limit(&mut self) {
         // This runs for every input, with up to thousands of seeds. Both lists are sorted, so one pass finds out if any is new.
-        let (silent, mut known) = (&self.situation.sightings().unanswered_seeds, self.once_silent.iter());
+        let (silent, mut known) =
+            (&self.inputs.peer_view().unanswered_seeds, self.ever_unanswered_seeds.iter());
         if !silent.keys().all(|seed| known.any(|known| known == seed)) {
-            self.once_silent.extend(silent.keys());
+            self.ever_unanswered_seeds.extend(silent.keys());
         }
-        self.agreement.review_refusal(&self.once_silent, &self.situation.participation());
+        self.paxos.recheck_server_limit(&self.ever_unanswered_seeds, &self.inputs.participation());
     }
 
     /// Runs the check that no founder has data. It is needed while the local server has no data despite an earlier
     /// start, and the cluster is not established.
-    fn drive_look(&mut self, now: Instant) {
-        match self.target_of_look(now) {
-            Some((cluster_id, founders)) => self.look.begin(cluster_id, founders, || self.pace.draw()),
-            None => self.look.end(),
+    fn drive_empty_data_check(&mut self, now: Instant) {
+        match self.empty_data_check_target(now) {
+            Some((cluster_id, founders)) => {
+                self.empty_data_check.start(cluster_id, founders, || self.timers.random_u32())
+            }
+            None => self.empty_data_check.reset(),
         }
-        if let (Some(Questions { number, holds, to }), Some(cluster)) =
-            (self.look.ask(now), &self.outcome.cluster)
+        if let (Some(EmptyDataRequests { number, holds, to }), Some(cluster)) =
+            (self.empty_data_check.poll_requests(now), &self.outcome.cluster)
         {
-            let question = Body::Look(Looked { cluster_id: cluster.id, number, holds });
+            let question = Body::Look(EmptyDataProbe { cluster_id: cluster.id, number, holds });
             self.outbox.push_to_all(to, &question);
         }
-        self.pace.wake_at(self.look.wake(now));
-        self.situation.set_looking(Looking {
-            has_passed: self.look.has_passed(),
-            is_held: self.look.is_held(now),
-            unseen: if self.look.is_under_way() { self.look.unseen() } else { self.other_founders() },
+        self.timers.wake_at(self.empty_data_check.next_deadline(now));
+        self.inputs.set_empty_data_check(EmptyDataCheckStatus {
+            has_passed: self.empty_data_check.has_passed(),
+            is_start_held: self.empty_data_check.is_start_held(now),
+            unconfirmed: if self.empty_data_check.is_running() {
+                self.empty_data_check.unconfirmed()
+            } else {
+                self.other_founders()
+            },
         });
     }
 
     fn other_founders(&self) -> Vec<NodeId> {
-        let founding = self.outcome.cluster.as_ref().and_then(|cluster| cluster.founding.as_ref());
-        let me = self.agreement.me();
-        founding.map(|founding| founding.ids().filter(|id| *id != me).collect()).unwrap_or_default()
+        let initial_config = self.outcome.cluster.as_ref().and_then(|cluster| cluster.founding.as_ref());
+        let me = self.paxos.me();
+        initial_config
+            .map(|initial_config| initial_config.ids().filter(|id| *id != me).collect())
+            .unwrap_or_default()
     }
 
-    fn target_of_look(&self, now: Instant) -> Option<(ClusterId, BTreeSet<NodeId>)> {
+    fn empty_data_check_target(&self, now: Instant) -> Option<(ClusterId, BTreeSet<NodeId>)> {
         let cluster = self.outcome.cluster.as_ref().filter(|cluster| !cluster.established)?;
-        let record = self.agreement.record();
-        let server = self.situation.server().filter(|_| self.situation.is_seen_blank(now))?;
-        let judged = record.notes_of(cluster.id)?.judge_blank(server);
-        let looks = judged == Blank::Again && cluster.has_founder(record.node_id());
+        let record = self.paxos.record();
+        let server = self.inputs.server().filter(|_| self.inputs.is_empty_and_waiting(now))?;
+        let judged = record.start_history(cluster.id)?.classify_empty_server(server);
+        let looks = judged == EmptyServerClass::PossibleDataLoss && cluster.has_founder(record.node_id());
         looks.then(|| (cluster.id, self.other_founders().into_iter().collect()))
     }
 
     /// Responds to another founder's no-data check, and holds back the local server if that check may be about to
     /// succeed.
-    pub(super) fn answer_look(&mut self, from: NodeId, looked: Looked, now: Instant) {
+    pub(super) fn handle_empty_data_request(&mut self, from: NodeId, probe: EmptyDataProbe, now: Instant) {
         let Some(cluster) = &self.outcome.cluster else { return };
-        let is_ours = looked.cluster_id == cluster.id && !cluster.established;
-        if is_ours && looked.holds && cluster.has_founder(from) {
-            self.look.note_other(now);
+        let is_ours = probe.cluster_id == cluster.id && !cluster.established;
+        if is_ours && probe.holds && cluster.has_founder(from) {
+            self.empty_data_check.record_peer_check(now);
         }
-        let answer = Looked { holds: self.look.is_under_way(), ..looked };
-        let is_blank = is_ours && self.situation.is_seen_blank(now);
-        self.outbox.push(from, if is_blank { Body::Blank(answer) } else { Body::NotBlank(answer) });
+        let answer = EmptyDataProbe { holds: self.empty_data_check.is_running(), ..probe };
+        let is_empty = is_ours && self.inputs.is_empty_and_waiting(now);
+        self.outbox.push(from, if is_empty { Body::Blank(answer) } else { Body::NotBlank(answer) });
     }
 
     /// Records a response to this node's no-data check. If the responder is running its own check, holds back the local
     /// server.
-    pub(super) fn note_look(&mut self, from: NodeId, looked: Looked, is_blank: bool, now: Instant) {
+    pub(super) fn handle_empty_data_response(
+        &mut self,
+        from: NodeId,
+        probe: EmptyDataProbe,
+        is_empty: bool,
+        now: Instant,
+    ) {
         let Some(cluster) = &self.outcome.cluster else { return };
-        let is_blank = is_blank && looked.cluster_id == cluster.id;
-        if is_blank && looked.holds && cluster.has_founder(from) {
-            self.look.note_other(now);
+        let is_empty = is_empty && probe.cluster_id == cluster.id;
+        if is_empty && probe.holds && cluster.has_founder(from) {
+            self.empty_data_check.record_peer_check(now);
         }
-        self.look.note_answer(from, looked.number, is_blank);
+        self.empty_data_check.record_response(from, probe.number, is_empty);
     }
 
     /// Records that the local server has been started in this cluster. It is assumed to have data until it reports
@@ -366,54 +396,56 @@ impl Bootstrap {
     /// The exception is a server that joins a cluster known only from reports (`joins_claim`), which must first report
     /// data itself. Otherwise, empty servers that joined because of a wrong report would keep that cluster active for
     /// each other.
-    pub(super) fn note_begun(&mut self, cluster_id: ClusterId, joins_claim: bool) {
-        self.guard.waive(cluster_id);
+    pub(super) fn record_server_started(&mut self, cluster_id: ClusterId, joins_claim: bool) {
+        self.rollback_guard.waive(cluster_id);
         let number = self.outcome.decision.group().and_then(|group| group.me.ordinal);
-        self.agreement.note(cluster_id, |notes| notes.note_begun(number, self.situation.is_newcomer()));
-        self.situation.end_wait();
-        if let Some(server) = self.situation.server().filter(|_| !joins_claim).cloned() {
-            self.situation.set_server(ServerReport { has_state: true, ..server });
+        self.paxos.update_start_history(cluster_id, |history| {
+            history.record_started(number, self.inputs.is_newcomer())
+        });
+        self.inputs.end_wait();
+        if let Some(server) = self.inputs.server().filter(|_| !joins_claim).cloned() {
+            self.inputs.set_server(ServerReport { has_state: true, ..server });
         }
     }
 
     pub(super) fn decide(&mut self) {
-        let unsaved = self.situation.fault().cloned().unwrap_or(Reason::Saving);
-        let waiting = if self.waiting.is_empty() { &[unsaved][..] } else { &self.waiting };
-        self.outcome = Outcome::decide(self.outbox.record(), &self.situation, waiting);
+        let unsaved = self.inputs.fault().cloned().unwrap_or(Reason::Saving);
+        let waiting = if self.wait_reasons.is_empty() { &[unsaved][..] } else { &self.wait_reasons };
+        self.outcome = DecisionOutcome::decide(self.outbox.record(), &self.inputs, waiting);
         if self.is_durable() {
-            self.guard.note_durable();
+            self.rollback_guard.mark_durable();
         }
-        self.guard.restrict(&mut self.outcome, self.outbox.record(), &self.situation);
+        self.rollback_guard.restrict(&mut self.outcome, self.outbox.record(), &self.inputs);
     }
 
     /// Stores an operator directive and broadcasts the updated state.
-    pub(super) fn speak(&mut self, said: Said, by: Speaker, now: Instant) {
-        self.agreement.speak(said, by);
-        self.tell_all();
+    pub(super) fn issue_directive(&mut self, action: DirectiveAction, by: Author, now: Instant) {
+        self.paxos.issue_directive(action, by);
+        self.broadcast_state();
         self.finish_input(now);
     }
 
-    /// Pushes the replicated state to peers after a local change. At most `TOLD_AT_ONCE` peers are contacted, founders
+    /// Pushes the replicated state to peers after a local change. At most `MAX_PEERS_PER_BATCH` peers are contacted, founders
     /// and voters first; anti-entropy reaches the rest.
-    pub(super) fn tell_all(&mut self) {
-        let mut others = self.situation.others();
+    pub(super) fn broadcast_state(&mut self) {
+        let mut others = self.inputs.peer_ids();
         let cluster = self.outcome.cluster.as_ref();
         others.sort_by_key(|id| !cluster.is_some_and(|cluster| cluster.has_say(*id)));
-        others.truncate(TOLD_AT_ONCE);
-        self.outbox.push_to_all(others, &Body::known(self.agreement.knowledge()));
+        others.truncate(MAX_PEERS_PER_BATCH);
+        self.outbox.push_to_all(others, &Body::state_push(self.paxos.replicated_state()));
     }
 
     /// Runs anti-entropy: pushes to and pulls from peers whose state digest differs from this node's.
-    fn tell_others(&mut self, now: Instant) {
-        let ours = self.agreement.knowledge().digest(self.situation.config().words);
-        let differences = Difference::of_all(ours, &self.situation.sightings().nodes);
-        for id in self.pace.next_told(differences.keys().copied(), now) {
+    fn run_anti_entropy(&mut self, now: Instant) {
+        let ours = self.paxos.replicated_state().digest(self.inputs.config().words);
+        let differences = StateSyncAction::for_peers(ours, &self.inputs.peer_view().nodes);
+        for id in self.timers.select_sync_peers(differences.keys().copied(), now) {
             let difference = differences[&id];
-            if difference.is_to_tell() {
-                self.outbox.push(id, Body::known(self.agreement.knowledge()));
+            if difference.should_push() {
+                self.outbox.push(id, Body::state_push(self.paxos.replicated_state()));
             }
-            if difference.is_to_ask() {
-                self.ask(id);
+            if difference.should_pull() {
+                self.request_state(id);
             }
         }
     }

@@ -4,22 +4,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    admittance::Held,
-    advice::{Conflict, Decision, Group, Me},
+    admittance::AdmissionDelay,
+    advice::{Conflict, Decision, Group, LocalServerRole},
     cluster::{Cluster, Voter, VoterName},
-    config::Entry,
-    consent::Consent,
-    doubt::Doubt,
-    founding::{ClusterId, Founding},
-    known::Standing,
-    listing::{Founders, Listing, OneSided},
-    notes::Blank,
+    config::ServerJoinMethod,
+    consent::OverrideReply,
+    doubt::UntrustedRecord,
+    founding::{ClusterId, InitialConfig},
+    known::ActiveClusters,
+    listing::{DisplayList, Founders, UnmatchedVoters},
+    notes::EmptyServerClass,
     offer,
     reason::Reason,
-    record::FoundingRecord,
+    record::BootstrapRecord,
     report::Report,
     server_id::ServerId,
-    situation::{Looking, Situation},
+    situation::{DecisionInputs, EmptyDataCheckStatus},
 };
 use crate::{
     node::{EndpointName, NodeId},
@@ -28,47 +28,47 @@ use crate::{
 
 /// The decision for the local server, with other results computed from the same inputs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Outcome {
+pub(super) struct DecisionOutcome {
     pub(super) decision: Decision,
     /// The cluster that this node has selected as its own, if any.
     pub(super) cluster: Option<Cluster>,
     /// Warnings that need attention but do not prevent the server from acting on the decision.
-    pub(super) remarks: Vec<Reason>,
+    pub(super) warnings: Vec<Reason>,
     /// The agent of each server that holds data of the selected cluster.
     pub(super) holders: BTreeMap<ServerId, NodeId>,
 }
 
 /// The inputs from which a decision is computed.
-pub(super) struct Facts<'a> {
-    pub(super) saved: &'a FoundingRecord,
-    pub(super) situation: &'a Situation,
-    pub(super) standing: &'a Standing<'a>,
+pub(super) struct DecisionContext<'a> {
+    pub(super) saved: &'a BootstrapRecord,
+    pub(super) inputs: &'a DecisionInputs,
+    pub(super) active: &'a ActiveClusters<'a>,
 }
 
-impl Outcome {
+impl DecisionOutcome {
     /// Computes the outcome from the `saved` record. `waiting` holds the reasons to report if no cluster is active.
-    pub(super) fn decide(saved: &FoundingRecord, situation: &Situation, waiting: &[Reason]) -> Self {
-        let facts = Facts { saved, situation, standing: &saved.standing() };
-        let meant = facts.meant();
+    pub(super) fn decide(saved: &BootstrapRecord, situation: &DecisionInputs, waiting: &[Reason]) -> Self {
+        let context = DecisionContext { saved, inputs: situation, active: &saved.active_clusters() };
+        let meant = context.select_cluster();
         let is_alive = |id| situation.is_alive(id);
-        let cluster = meant.and_then(|id| facts.standing.cluster(id, &is_alive));
-        let decision = match (&cluster, facts.contradiction(meant)) {
+        let cluster = meant.and_then(|id| context.active.cluster(id, &is_alive));
+        let decision = match (&cluster, context.conflict(meant)) {
             (_, Some(conflict)) if conflict.duplicate.is_some() => Decision::Conflict(conflict),
-            _ if saved.pending().is_some() => {
-                Decision::Wait { reasons: facts.pending().into_iter().collect() }
+            _ if saved.pending_override().is_some() => {
+                Decision::Wait { reasons: context.pending_override_reason().into_iter().collect() }
             }
             (_, Some(conflict)) => Decision::Conflict(conflict),
-            (None, None) => Decision::Wait { reasons: facts.reasons_without_cluster(waiting) },
-            (Some(cluster), None) => facts.advise(cluster),
+            (None, None) => Decision::Wait { reasons: context.reasons_without_cluster(waiting) },
+            (Some(cluster), None) => context.decide_for_cluster(cluster),
         };
         let remarks = match &decision {
             Decision::Wait { .. } | Decision::Conflict(_) => Vec::new(),
             Decision::Bootstrap(_) | Decision::Resume(_) | Decision::Join(_) => {
-                facts.remarks(&decision, cluster.as_ref())
+                context.warnings(&decision, cluster.as_ref())
             }
         };
-        let holders = meant.map(|id| facts.standing.holders(id, &is_alive)).unwrap_or_default();
-        Self { decision, cluster, remarks, holders }
+        let holders = meant.map(|id| context.active.holders(id, &is_alive)).unwrap_or_default();
+        Self { decision, cluster, warnings: remarks, holders }
     }
 }
 
@@ -78,76 +78,78 @@ impl Group {
     }
 }
 
-impl Facts<'_> {
+impl DecisionContext<'_> {
     /// Returns a conflict if another agent uses this node's id, or if several clusters are active and none can be
     /// selected.
-    fn contradiction(&self, meant: Option<ClusterId>) -> Option<Conflict> {
-        let duplicate = self.situation.sightings().duplicate;
-        let clusters = &self.standing.clusters;
-        let is_open = meant.is_none() && clusters.len() > 1 && self.situation.pinned().is_none();
+    fn conflict(&self, meant: Option<ClusterId>) -> Option<Conflict> {
+        let duplicate = self.inputs.peer_view().duplicate;
+        let clusters = &self.active.clusters;
+        let is_open = meant.is_none() && clusters.len() > 1 && self.inputs.pinned_cluster().is_none();
         if duplicate.is_none() && !is_open {
             return None;
         }
         let me = self.saved.node_id();
         let is_ours = |id: &ClusterId| {
-            clusters[id].founding.as_ref().is_some_and(|founding| founding.founder(me).is_some())
+            clusters[id]
+                .initial_config
+                .as_ref()
+                .is_some_and(|initial_config| initial_config.founder(me).is_some())
         };
         let mut ids: Vec<ClusterId> =
             clusters.keys().copied().filter(|_| is_open || meant.is_some()).collect();
         ids.sort_by_key(|id| (Some(*id) != meant, !is_ours(id)));
         let mut reasons: Vec<Reason> =
             duplicate.map(|addr| Reason::DuplicateId { addr }).into_iter().collect();
-        reasons.extend(self.saved.doubt.map(Doubt::reason));
+        reasons.extend(self.saved.doubt.map(UntrustedRecord::reason));
         if is_open {
-            let disputed = &self.standing.spoken.disputed;
+            let disputed = &self.active.directives.disputed_clusters;
             if !disputed.is_empty() {
-                let clusters = Listing(disputed.iter().copied().collect());
+                let clusters = DisplayList(disputed.iter().copied().collect());
                 reasons.push(Reason::OperatorsDisagree { clusters });
             }
-            reasons.extend(ids[1..].iter().map(|rival| self.two_clusters(ids[0], *rival)));
+            reasons.extend(ids[1..].iter().map(|rival| self.split_brain_reason(ids[0], *rival)));
         } else {
             ids.truncate(1);
         }
         Some(Conflict { clusters: ids, duplicate, reasons })
     }
 
-    fn two_clusters(&self, ours: ClusterId, rival: ClusterId) -> Reason {
+    fn split_brain_reason(&self, ours: ClusterId, rival: ClusterId) -> Reason {
         let behind = |id: ClusterId| {
-            let claimed = &self.standing.clusters[&id];
-            let founders = claimed.founding.as_deref().into_iter().flat_map(Founding::ids);
-            let by: BTreeSet<NodeId> = founders.chain(claimed.by.iter().copied()).collect();
-            let names: BTreeSet<String> = by.into_iter().map(|id| self.situation.name_of(id)).collect();
-            Listing(names.into_iter().collect())
+            let claimed = &self.active.clusters[&id];
+            let founders = claimed.initial_config.as_deref().into_iter().flat_map(InitialConfig::ids);
+            let by: BTreeSet<NodeId> = founders.chain(claimed.reporters.iter().copied()).collect();
+            let names: BTreeSet<String> = by.into_iter().map(|id| self.inputs.name_of(id)).collect();
+            DisplayList(names.into_iter().collect())
         };
         Reason::TwoClusters { ours, rival, behind_ours: behind(ours), behind_rival: behind(rival) }
     }
 
     /// Returns the reason to wait if this node has accepted an operator override that some of its other founders have
     /// not accepted yet.
-    fn pending(&self) -> Option<Reason> {
-        let Self { saved, situation, .. } = self;
-        let founding = saved.pending()?;
-        let offer = offer::offers(&saved.knowledge).find(|offer| offer.founding == *founding)?;
-        let said = |(id, consent): (&NodeId, &Option<Consent>)| {
+    fn pending_override_reason(&self) -> Option<Reason> {
+        let Self { saved, inputs: situation, .. } = self;
+        let initial_config = saved.pending_override()?;
+        let proposal =
+            offer::list_proposals(&saved.knowledge).find(|proposal| proposal.founding == *initial_config)?;
+        let message = |(id, reply): (&NodeId, &Option<OverrideReply>)| {
             let name = situation.name_of(*id);
-            consent
-                .as_ref()
-                .map_or_else(|| format!("{name} has not answered"), |said| format!("{name} {said}"))
+            reply.as_ref().map_or_else(|| format!("{name} has not answered"), |said| format!("{name} {said}"))
         };
-        let others = founding.ids().filter(|id| !offer.missing.contains_key(id)).collect();
+        let others = initial_config.ids().filter(|id| !proposal.missing.contains_key(id)).collect();
         Some(Reason::OverridePending {
-            cluster_id: founding.id(),
-            missing: Listing(offer.missing.iter().map(said).collect()),
+            cluster_id: initial_config.id(),
+            missing: DisplayList(proposal.missing.iter().map(message).collect()),
             others: Founders(others),
         })
     }
 
     /// Returns the reasons to wait while this node has not selected a cluster.
     fn reasons_without_cluster(&self, waiting: &[Reason]) -> Vec<Reason> {
-        let clusters = &self.standing.clusters;
-        match self.situation.pinned() {
+        let clusters = &self.active.clusters;
+        match self.inputs.pinned_cluster() {
             Some(cluster_id) if !clusters.is_empty() => {
-                let known = Listing(clusters.keys().copied().collect());
+                let known = DisplayList(clusters.keys().copied().collect());
                 vec![Reason::OtherClusters { cluster_id, known }]
             }
             _ => waiting.to_vec(),
@@ -156,20 +158,24 @@ impl Facts<'_> {
 
     /// Returns a reason why the local server must wait even though a cluster is selected, such as foreign or outdated
     /// data.
-    fn obstacle(&self, cluster: &Cluster, group: &Group) -> Option<Reason> {
-        let Self { saved, situation, standing } = self;
+    fn blocking_reason(&self, cluster: &Cluster, group: &Group) -> Option<Reason> {
+        let Self { saved, inputs: situation, active: standing } = self;
         let server = situation.server();
         let held = server.filter(|server| server.has_state);
         let other = held.and_then(|server| server.cluster_id).filter(|id| *id != cluster.id);
-        let noted = saved.notes.as_ref().filter(|notes| notes.is_own() && notes.cluster_id != cluster.id);
+        let noted = saved
+            .notes
+            .as_ref()
+            .filter(|history| history.may_have_started() && history.cluster_id != cluster.id);
         // A cluster is given up by an operator directive, or by an override that this node has accepted.
-        let operator = cluster.founding.as_ref().and_then(Founding::operator);
+        let operator = cluster.founding.as_ref().and_then(InitialConfig::operator);
         let given_up = |id: &ClusterId| {
-            standing.spoken.ended.contains(id)
+            standing.directives.retired_clusters.contains(id)
                 || operator.is_some_and(|operator| operator.overrides.contains(id))
         };
-        let is_blank = server.is_some_and(|server| !server.has_state);
-        if let Some(id) = other.or(noted.map(|notes| notes.cluster_id)).filter(given_up).filter(|_| !is_blank)
+        let is_empty = server.is_some_and(|server| !server.has_state);
+        if let Some(id) =
+            other.or(noted.map(|history| history.cluster_id)).filter(given_up).filter(|_| !is_empty)
         {
             return Some(Reason::ClusterGivenUp { cluster_id: id });
         }
@@ -177,19 +183,19 @@ impl Facts<'_> {
             return Some(Reason::ServerDisagrees { server: other, known: cluster.id });
         }
         let claimed = &standing.clusters[&cluster.id];
-        if claimed.founding.is_none() && !claimed.by.iter().any(|id| situation.is_alive(*id)) {
-            let by = Listing(claimed.by.iter().map(|id| situation.name_of(*id)).collect());
+        if claimed.initial_config.is_none() && !claimed.reporters.iter().any(|id| situation.is_alive(*id)) {
+            let by = DisplayList(claimed.reporters.iter().map(|id| situation.name_of(*id)).collect());
             return Some(Reason::ClaimUnconfirmed { cluster_id: cluster.id, by });
         }
-        if let Some(addr) = self.namesake().filter(|_| group.me.voter) {
+        if let Some(addr) = self.migrated_duplicate().filter(|_| group.me.voter) {
             return Some(Reason::DuplicateId { addr });
         }
         if let Some(server) = held
             && let Some(shows) = server.starts
             && let Some(known) =
-                saved.last_start(&server.server_id, cluster.id).filter(|known| shows < *known)
+                saved.highest_progress(&server.server_id, cluster.id).filter(|known| shows < *known)
         {
-            let has_driver = situation.config().entry != Entry::Free;
+            let has_driver = situation.config().entry != ServerJoinMethod::Free;
             return Some(if has_driver {
                 Reason::ServerBehind { shows, known }
             } else {
@@ -217,34 +223,35 @@ impl Facts<'_> {
                 .holds
                 .as_ref()
                 .is_some_and(|holding| holding.cluster_id == cluster.id && holding.server_id == *server_id);
-            (same && *reporter != me && self.situation.is_alive(*reporter)).then_some(*reporter)
+            (same && *reporter != me && self.inputs.is_alive(*reporter)).then_some(*reporter)
         };
         self.saved.knowledge.reports.iter().find_map(holds)
     }
 
     /// Chooses between `bootstrap`, `resume`, `join` and `wait` once a cluster is selected. This is the main decision
     /// table.
-    fn advise(&self, cluster: &Cluster) -> Decision {
+    fn decide_for_cluster(&self, cluster: &Cluster) -> Decision {
         let group = self.group(cluster);
-        if let Some(reason) = self.obstacle(cluster, &group) {
+        if let Some(reason) = self.blocking_reason(cluster, &group) {
             return Decision::Wait { reasons: vec![reason] };
         }
-        let Self { saved, situation, .. } = self;
-        let notes = saved.notes_of(cluster.id);
+        let Self { saved, inputs: situation, .. } = self;
+        let history = saved.start_history(cluster.id);
         let holds_data = situation.server_holds_data();
         let blank = situation.server().filter(|server| !server.has_state).map(|server| {
-            let notes = notes.filter(|notes| !situation.begins_again(notes));
-            notes.map_or(Blank::New, |notes| notes.judge_blank(server))
+            let history = history.filter(|history| !situation.is_repeated_start_request(history));
+            history.map_or(EmptyServerClass::New, |history| history.classify_empty_server(server))
         });
         let lost = || Decision::Wait { reasons: vec![Reason::ServerStateLost { cluster_id: cluster.id }] };
         if !group.me.voter {
-            let was_voter = group.me.founder || notes.is_some_and(|notes| notes.named);
-            let is_held_back = if holds_data { was_voter } else { situation.config().entry != Entry::Free };
+            let was_voter = group.me.founder || history.is_some_and(|history| history.named);
+            let is_held_back =
+                if holds_data { was_voter } else { situation.config().entry != ServerJoinMethod::Free };
             return if holds_data && group.voters.is_empty() {
                 Decision::Resume(group)
-            } else if holds_data && notes.is_some_and(|notes| notes.newcomer) {
+            } else if holds_data && history.is_some_and(|history| history.newcomer) {
                 Decision::Join(group)
-            } else if let Some(reason) = self.not_admitted(cluster.id, is_held_back) {
+            } else if let Some(reason) = self.admission_wait_reason(cluster.id, is_held_back) {
                 Decision::Wait { reasons: vec![reason] }
             } else if self.holds_unidentified_data(cluster) {
                 Decision::Wait { reasons: vec![Reason::ServerHoldsData] }
@@ -252,29 +259,32 @@ impl Facts<'_> {
                 Decision::Join(group)
             };
         }
-        let is_anew = notes.is_some_and(|notes| notes.is_anew(group.me.ordinal));
+        let is_anew = history.is_some_and(|history| history.is_readmitted(group.me.ordinal));
         if !group.me.founder || is_anew {
             return match blank {
                 None => Decision::Resume(group),
-                Some(Blank::Again) if is_anew => Decision::Join(group),
-                Some(Blank::New) => Decision::Join(group),
-                Some(Blank::Again) => lost(),
+                Some(EmptyServerClass::PossibleDataLoss) if is_anew => Decision::Join(group),
+                Some(EmptyServerClass::New) => Decision::Join(group),
+                Some(EmptyServerClass::PossibleDataLoss) => lost(),
             };
         }
         let wait = |reason: Reason| Decision::Wait { reasons: vec![reason] };
-        let Looking { has_passed, is_held, unseen } = situation.looking();
+        let EmptyDataCheckStatus { has_passed, is_start_held: is_held, unconfirmed: unseen } =
+            situation.empty_data_check();
         match (blank, situation.fault()) {
             (None, _) if cluster.established => Decision::Resume(group),
-            (_, None) if !self.has_agreed(cluster) => wait(Reason::NotAccepted { cluster_id: cluster.id }),
-            (Some(Blank::Again), _) if cluster.established => lost(),
-            (Some(Blank::Again), _) if !has_passed => wait(Reason::StateLostUnseen {
+            (_, None) if !self.consents_to_be_founder(cluster) => {
+                wait(Reason::NotAccepted { cluster_id: cluster.id })
+            }
+            (Some(EmptyServerClass::PossibleDataLoss), _) if cluster.established => lost(),
+            (Some(EmptyServerClass::PossibleDataLoss), _) if !has_passed => wait(Reason::StateLostUnseen {
                 cluster_id: cluster.id,
-                unseen: Listing(unseen.iter().map(|id| situation.name_of(*id)).collect()),
+                unseen: DisplayList(unseen.iter().map(|id| situation.name_of(*id)).collect()),
                 founders: group.founder_ids(),
             }),
             (_, Some(fault)) => wait(fault.clone()),
             (Some(_), None) if *is_held => wait(Reason::OthersLook),
-            (Some(_), None) => self.moved(&group).map_or(Decision::Bootstrap(group), wait),
+            (Some(_), None) => self.founder_moved_reason(&group).map_or(Decision::Bootstrap(group), wait),
             (None, None) => Decision::Bootstrap(group),
         }
     }
@@ -282,12 +292,12 @@ impl Facts<'_> {
     /// Returns the reason why a non-voter must not start, if the leader's agent has not confirmed that it is a member.
     /// With `is_held_back` the server waits for that confirmation; otherwise it waits only if it has data and is
     /// reported as removed.
-    fn not_admitted(&self, id: ClusterId, is_held_back: bool) -> Option<Reason> {
-        let word = self.situation.admittance(id);
+    fn admission_wait_reason(&self, id: ClusterId, is_held_back: bool) -> Option<Reason> {
+        let word = self.inputs.admission_status(id);
         let wait = word.and_then(|word| word.wait.as_ref());
-        match (self.situation.server_holds_data(), wait) {
+        match (self.inputs.server_holds_data(), wait) {
             _ if word.is_some_and(|word| word.is_listed) => None,
-            (true, Some(Held::Removed)) => Some(Reason::RemovedVoter { cluster_id: id }),
+            (true, Some(AdmissionDelay::Removed)) => Some(Reason::RemovedVoter { cluster_id: id }),
             _ if !is_held_back => None,
             (true, _) => Some(Reason::RemovedVoter { cluster_id: id }),
             (false, Some(wait)) => Some(wait.reason(id)),
@@ -297,35 +307,37 @@ impl Facts<'_> {
 
     /// Returns the reason why a founder without data cannot initialise if its endpoints now differ from those in the
     /// initial configuration.
-    fn moved(&self, group: &Group) -> Option<Reason> {
-        let me = self.situation.founder();
+    fn founder_moved_reason(&self, group: &Group) -> Option<Reason> {
+        let me = self.inputs.own_entry();
         let founded = group.founders.iter().find(|founder| founder.id == me.id)?;
         let is_other = |name: &&EndpointName| me.endpoints.get(*name) != founded.endpoints.get(*name);
         let endpoints: Vec<_> = founded.endpoints.keys().filter(is_other).cloned().collect();
-        (!endpoints.is_empty())
-            .then(|| Reason::FounderMoved { endpoints: Listing(endpoints), founders: group.founder_ids() })
+        (!endpoints.is_empty()).then(|| Reason::FounderMoved {
+            endpoints: DisplayList(endpoints),
+            founders: group.founder_ids(),
+        })
     }
 
     /// Collects the warnings that accompany a `bootstrap`, `resume` or `join` decision.
-    fn remarks(&self, decision: &Decision, cluster: Option<&Cluster>) -> Vec<Reason> {
-        let Self { situation, standing, .. } = self;
+    fn warnings(&self, decision: &Decision, cluster: Option<&Cluster>) -> Vec<Reason> {
+        let Self { inputs: situation, active: standing, .. } = self;
         let mut remarks = Vec::new();
         let Some(cluster) = cluster else { return remarks };
         if let Decision::Join(group) = decision {
-            let word = situation.admittance(cluster.id).filter(|_| !group.members.is_empty());
+            let word = situation.admission_status(cluster.id).filter(|_| !group.members.is_empty());
             let wait = word.and_then(|word| word.wait.as_ref());
-            let wait = wait.filter(|wait| !matches!(wait, Held::Other(..)));
+            let wait = wait.filter(|wait| !matches!(wait, AdmissionDelay::Other(..)));
             remarks.extend(wait.map(|wait| wait.reason(cluster.id)));
         }
         let rivals = standing.clusters.keys().filter(|id| **id != cluster.id);
-        remarks.extend(rivals.map(|rival| self.two_clusters(cluster.id, *rival)));
+        remarks.extend(rivals.map(|rival| self.split_brain_reason(cluster.id, *rival)));
         if let Some(server) = situation.misreported().filter(|server| *server != cluster.id) {
             remarks.push(Reason::ServerDisagrees { server, known: cluster.id });
         }
         if let Some([one, other]) = standing.differing_lists(cluster.id, &|id| situation.is_alive(id)) {
-            remarks.push(Reason::VotersDiffer { one: Listing(one), other: Listing(other) });
+            remarks.push(Reason::VotersDiffer { one: DisplayList(one), other: DisplayList(other) });
         }
-        remarks.extend(self.members_differ(cluster));
+        remarks.extend(self.members_differ_warning(cluster));
         if matches!(decision, Decision::Bootstrap(_)) && situation.server().is_none() {
             remarks.push(Reason::ServerUnknown);
         }
@@ -333,12 +345,12 @@ impl Facts<'_> {
     }
 
     /// Returns a warning if the local server's own voter list differs from the list that the agents use.
-    fn members_differ(&self, cluster: &Cluster) -> Option<Reason> {
-        let list = self.situation.server_list().filter(|list| list.cluster_id == cluster.id)?;
-        let listed = list.resolve(cluster, &self.situation.known_founders()).ok()?;
+    fn members_differ_warning(&self, cluster: &Cluster) -> Option<Reason> {
+        let list = self.inputs.server_list().filter(|list| list.cluster_id == cluster.id)?;
+        let listed = list.resolve(cluster, &self.inputs.known_nodes()).ok()?;
         let only = |one: &[Voter], other: &[Voter]| {
-            let is_missing = |voter: &&Voter| !other.iter().any(|known| known.names_the_same(voter));
-            OneSided(one.iter().filter(is_missing).cloned().collect())
+            let is_missing = |voter: &&Voter| !other.iter().any(|known| known.is_same_voter(voter));
+            UnmatchedVoters(one.iter().filter(is_missing).cloned().collect())
         };
         let (server, counting) = (only(&listed, &cluster.voters), only(&cluster.voters, &listed));
         let differ = !(server.0.is_empty() && counting.0.is_empty());
@@ -346,10 +358,10 @@ impl Facts<'_> {
     }
 
     fn group(&self, cluster: &Cluster) -> Group {
-        let Self { saved, situation, standing } = self;
-        let me = situation.founder();
-        let seat = standing.founder_seat(cluster.id, saved.node_id(), &|id| situation.is_alive(id));
-        let founding = cluster.founding.as_ref();
+        let Self { saved, inputs: situation, active: standing } = self;
+        let me = situation.own_entry();
+        let seat = standing.represented_founder(cluster.id, saved.node_id(), &|id| situation.is_alive(id));
+        let initial_config = cluster.founding.as_ref();
         let mut voters = cluster.voters.clone();
         for voter in &mut voters {
             let now = voter.id.and_then(|id| situation.announced(id));
@@ -358,23 +370,23 @@ impl Facts<'_> {
                 voter.endpoints.clone_from(&now.endpoints);
             }
         }
-        let word = situation.admittance(cluster.id).filter(|word| word.is_listed);
+        let word = situation.admission_status(cluster.id).filter(|word| word.is_listed);
         let mine = voters.iter().find(|voter| voter.is(saved.node_id(), &me.endpoints));
         let listed =
             word.and_then(|word| word.members.iter().find(|it| it.is(saved.node_id(), &me.endpoints)));
         // A founder that was removed from the cluster is never given its old ordinal again.
         let founded = seat.filter(|_| mine.is_some() || !cluster.established);
-        let founded = founded.and_then(|seat| founding?.ordinal(seat));
+        let founded = founded.and_then(|seat| initial_config?.ordinal(seat));
         Group {
             cluster_id: cluster.id,
             established: cluster.established,
-            me: Me {
+            me: LocalServerRole {
                 founder: seat.is_some(),
                 voter: mine.is_some(),
                 ordinal: mine.or(listed).and_then(|voter| voter.ordinal).or(founded),
             },
-            founders: founding.map(Founding::founders).unwrap_or_default().to_vec(),
-            recovers: mine.is_some() && situation.recovers() == Some(cluster.id),
+            founders: initial_config.map(InitialConfig::founders).unwrap_or_default().to_vec(),
+            recovers: mine.is_some() && situation.recovering_cluster() == Some(cluster.id),
             members: word.map(|word| word.members.clone()).unwrap_or_default(),
             voters,
         }

@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 
 use super::{
-    agreement::Agreement,
-    forgetting::{ForgetRefused, Forgotten, LastLife},
-    knowledge::Words,
+    agreement::PaxosInstance,
+    forgetting::{ForgetRefused, LastNodeGeneration, NodeTombstone},
+    knowledge::DirectiveScope,
     operator::VouchRefused,
-    record::FoundingRecord,
-    situation::Situation,
-    word::{Gone, Said},
+    record::BootstrapRecord,
+    situation::DecisionInputs,
+    word::{DirectiveAction, GoneTarget},
 };
 use crate::node::NodeId;
 
@@ -17,50 +17,55 @@ use crate::node::NodeId;
 ///
 /// # Errors
 /// Fails if the node is alive, or if the node or address does not count towards the server limit.
-pub(super) fn vouched(gone: Gone, situation: &Situation) -> Result<Said, VouchRefused> {
-    let counted = situation.counted();
-    let is_meant = |(id, at): &(&NodeId, &SocketAddr)| gone == Gone::Id(**id) || gone == Gone::Addr(**at);
-    let mut ids = counted.ids.iter().filter(is_meant).map(|(id, _)| *id).peekable();
-    let is_silent = matches!(gone, Gone::Addr(addr) if counted.silent.contains(&addr));
+pub(super) fn build_gone_directive(
+    gone: GoneTarget,
+    inputs: &DecisionInputs,
+) -> Result<DirectiveAction, VouchRefused> {
+    let electorate = inputs.electorate();
+    let is_meant =
+        |(id, at): &(&NodeId, &SocketAddr)| gone == GoneTarget::Id(**id) || gone == GoneTarget::Addr(**at);
+    let mut ids = electorate.ids.iter().filter(is_meant).map(|(id, _)| *id).peekable();
+    let is_silent = matches!(gone, GoneTarget::Addr(addr) if electorate.silent.contains(&addr));
     if ids.peek().is_none() && !is_silent {
         return Err(VouchRefused::NotCounted(gone));
     }
-    if ids.any(|id| situation.is_alive(id)) {
+    if ids.any(|id| inputs.is_alive(id)) {
         return Err(VouchRefused::Alive(gone));
     }
-    Ok(gone.said())
+    Ok(gone.to_action())
 }
 
 /// Builds the directive that forgets the node `id`.
 ///
 /// # Errors
 /// Fails if `id` is this node, is alive or is unknown.
-pub(super) fn forgotten(
+pub(super) fn build_tombstone(
     id: NodeId,
-    last: Option<LastLife>,
-    record: &FoundingRecord,
-    situation: &Situation,
-) -> Result<Forgotten, ForgetRefused> {
-    let ids = record.reading().former_ids();
+    last: Option<LastNodeGeneration>,
+    record: &BootstrapRecord,
+    inputs: &DecisionInputs,
+) -> Result<NodeTombstone, ForgetRefused> {
+    let ids = record.authority().former_ids();
     let id = ids.successor(id);
     if id == record.node_id() {
         return Err(ForgetRefused::Myself(id));
     }
-    if situation.is_in_view(id) {
-        return Err(ForgetRefused::Alive(situation.name_of(id)));
+    if inputs.is_in_view(id) {
+        return Err(ForgetRefused::Alive(inputs.name_of(id)));
     }
-    let is_founder = || ids.foundings().values().any(|founding| founding.founder(id).is_some());
-    if last.is_none() && !record.knowledge.speaks_of(id) && !is_founder() {
+    let is_founder =
+        || ids.uncertified_configs().values().any(|initial_config| initial_config.founder(id).is_some());
+    if last.is_none() && !record.knowledge.mentions(id) && !is_founder() {
         return Err(ForgetRefused::Unknown(id));
     }
-    let counts = situation.counted().ids.contains_key(&id);
-    Ok(Forgotten { id, last, report: record.knowledge.last_number(id), counts })
+    let counts = inputs.electorate().ids.contains_key(&id);
+    Ok(NodeTombstone { id, last, report: record.knowledge.last_report_number(id), counts })
 }
 
 /// Withdraws `forget` for nodes that are alive again. Where directives are replicated, the node does that itself with a new report.
-pub(super) fn remember_the_living(agreement: &mut Agreement, situation: &Situation) {
-    if situation.config().words == Words::Here {
-        let forgotten = agreement.knowledge().forgotten();
-        forgotten.into_keys().filter(|id| situation.is_in_view(*id)).for_each(|id| agreement.remember(id));
+pub(super) fn remove_tombstones_of_live_nodes(paxos: &mut PaxosInstance, inputs: &DecisionInputs) {
+    if inputs.config().words == DirectiveScope::Here {
+        let forgotten = paxos.replicated_state().tombstones_by_node();
+        forgotten.into_keys().filter(|id| inputs.is_in_view(*id)).for_each(|id| paxos.remove_tombstones(id));
     }
 }

@@ -2,25 +2,28 @@
 
 use std::collections::BTreeMap;
 
-use super::sightings::Sighting;
+use super::sightings::PeerViewEntry;
 use crate::node::NodeId;
 
 /// The anti-entropy action needed to synchronise the replicated state with one peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Difference {
+pub(super) enum StateSyncAction {
     /// No action: the digests are equal.
     None,
     /// Push: the peer's state is empty.
-    Tell,
+    Push,
     /// Pull: this node's state is empty.
-    Ask,
+    Pull,
     /// Push and pull: each node may have entries that the other lacks.
-    Exchange,
+    PushPull,
 }
 
-impl Difference {
+impl StateSyncAction {
     /// Returns the action needed for each live peer whose digest differs from `ours`.
-    pub(super) fn of_all(ours: Option<u64>, nodes: &BTreeMap<NodeId, Sighting>) -> BTreeMap<NodeId, Self> {
+    pub(super) fn for_peers(
+        ours: Option<u64>,
+        nodes: &BTreeMap<NodeId, PeerViewEntry>,
+    ) -> BTreeMap<NodeId, Self> {
         let alive = nodes.iter().filter(|(_, node)| node.is_alive());
         let compared = alive.map(|(id, node)| (*id, Self::between(ours, node.knowledge)));
         compared.filter(|(_, difference)| *difference != Self::None).collect()
@@ -30,20 +33,20 @@ impl Difference {
     pub(super) fn between(ours: Option<u64>, theirs: Option<u64>) -> Self {
         match (ours, theirs) {
             (ours, theirs) if ours == theirs => Self::None,
-            (Some(_), None) => Self::Tell,
-            (None, _) => Self::Ask,
-            (Some(_), Some(_)) => Self::Exchange,
+            (Some(_), None) => Self::Push,
+            (None, _) => Self::Pull,
+            (Some(_), Some(_)) => Self::PushPull,
         }
     }
 
     /// Returns true if this node should push its state to the peer.
-    pub(super) fn is_to_tell(self) -> bool {
-        matches!(self, Self::Tell | Self::Exchange)
+    pub(super) fn should_push(self) -> bool {
+        matches!(self, Self::Push | Self::PushPull)
     }
 
     /// Returns true if this node should request the peer's state.
-    pub(super) fn is_to_ask(self) -> bool {
-        matches!(self, Self::Ask | Self::Exchange)
+    pub(super) fn should_pull(self) -> bool {
+        matches!(self, Self::Pull | Self::PushPull)
     }
 }
 
@@ -52,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_is_told_and_asked_for_what_only_one_of_both_can_know() {
+    fn digests_determine_whether_to_push_or_pull() {
         for (ours, theirs, is_to_tell, is_to_ask) in [
             (None, None, false, false),
             (Some(1), Some(1), false, false),
@@ -60,9 +63,9 @@ mod tests {
             (None, Some(1), false, true),
             (Some(1), Some(2), true, true),
         ] {
-            let difference = Difference::between(ours, theirs);
-            assert_eq!((difference.is_to_tell(), difference.is_to_ask()), (is_to_tell, is_to_ask));
-            assert_eq!(difference == Difference::None, ours == theirs);
+            let difference = StateSyncAction::between(ours, theirs);
+            assert_eq!((difference.should_push(), difference.should_pull()), (is_to_tell, is_to_ask));
+            assert_eq!(difference == StateSyncAction::None, ours == theirs);
         }
     }
 }

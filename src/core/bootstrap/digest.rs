@@ -3,7 +3,7 @@
 use sha2::{Digest as _, Sha256};
 
 /// Returns the first `N` bytes of the digest.
-pub(super) fn first<const N: usize>(hash: Sha256) -> [u8; N] {
+pub(super) fn truncate_digest<const N: usize>(hash: Sha256) -> [u8; N] {
     std::array::from_fn({
         let whole = hash.finalize();
         move |at| whole[at]

@@ -8,14 +8,14 @@ use super::reason::Reason;
 /// The reason why a node has stopped voting. Variants are ordered by severity, and the more severe one is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Doubt {
+pub enum UntrustedRecord {
     /// The record was rolled back: peers remember a later start of this node than the record shows.
     RolledBack,
     /// Another process runs, or ran, with a copy of the record.
     Copied,
 }
 
-impl Doubt {
+impl UntrustedRecord {
     /// Returns the corresponding reason to show to users.
     pub(super) fn reason(self) -> Reason {
         match self {

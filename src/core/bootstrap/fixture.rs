@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use super::{
     ballot::Ballot,
     certificate::{Acceptance, Certificate},
-    config::{Admission, BallotTiming, Config, Entry, SeedGate},
-    counted::Counted,
-    founding::{Founder, Founding},
-    knowledge::{Knowledge, Words},
-    known::Standing,
-    reading::Reading,
-    terms::Terms,
+    config::{BallotTiming, BootstrapPolicy, Config, SeedGate, ServerJoinMethod},
+    counted::Electorate,
+    founding::{Founder, InitialConfig},
+    knowledge::{DirectiveScope, ReplicatedState},
+    known::ActiveClusters,
+    reading::ReportAuthority,
+    terms::FounderExpectation,
 };
 use crate::{
     node::{ClusterName, NodeId, Role},
@@ -37,27 +37,35 @@ pub(super) fn signed<T: Statement>(server: usize, statement: T) -> Signed<T> {
 pub(super) fn acceptance(
     server: usize,
     ballot: Ballot,
-    terms: &Terms,
-    founding: &Founding,
+    expectation: &FounderExpectation,
+    initial_config: &InitialConfig,
 ) -> Signed<Acceptance> {
-    Acceptance::sign(&key(server), &name(), ballot, terms, founding)
+    Acceptance::sign(&key(server), &name(), ballot, expectation, initial_config)
 }
 
 /// Builds a certificate for an initial configuration, signed by its founders and by the node that proposed it.
-pub(super) fn proven(founding: &Founding) -> Certificate {
-    let ids: BTreeSet<NodeId> = founding.ids().chain([founding.ballot().node]).collect();
-    let terms = match founding.operator() {
-        Some(_) => Terms::Named(founding.ids().collect::<BTreeSet<_>>().try_into().unwrap()),
-        None => Terms::Count(u16::try_from(founding.founders().len()).unwrap().try_into().unwrap()),
+pub(super) fn certify(initial_config: &InitialConfig) -> Certificate {
+    let ids: BTreeSet<NodeId> = initial_config.ids().chain([initial_config.ballot().node]).collect();
+    let expectation = match initial_config.operator() {
+        Some(_) => {
+            FounderExpectation::Named(initial_config.ids().collect::<BTreeSet<_>>().try_into().unwrap())
+        }
+        None => FounderExpectation::Count(
+            u16::try_from(initial_config.founders().len()).unwrap().try_into().unwrap(),
+        ),
     };
     let servers = (0..=usize::from(u8::MAX)).filter(|server| ids.contains(&id(*server)));
-    let accepted = servers.map(|server| acceptance(server, founding.ballot(), &terms, founding));
-    Certificate::new(founding.clone(), accepted).unwrap()
+    let accepted =
+        servers.map(|server| acceptance(server, initial_config.ballot(), &expectation, initial_config));
+    Certificate::new(initial_config.clone(), accepted).unwrap()
 }
 
 /// Returns the active clusters in this replicated state, as server 0 sees them with a gossip key.
-pub(super) fn standing(knowledge: &Knowledge) -> Standing<'_> {
-    Standing::of(Reading { knowledge, me: id(0), words: Words::Everywhere }, None)
+pub(super) fn active_clusters_of(state: &ReplicatedState) -> ActiveClusters<'_> {
+    ActiveClusters::compute(
+        ReportAuthority { knowledge: state, me: id(0), scope: DirectiveScope::Everywhere },
+        None,
+    )
 }
 
 /// Returns the cluster name that all test servers use.
@@ -86,19 +94,19 @@ pub(super) fn config(server: usize) -> Config {
         addr: entry.addr,
         endpoints: entry.endpoints,
         zone: None,
-        terms: Some(Terms::Count(3.try_into().unwrap())),
-        admission: Admission::Found,
-        entry: Entry::Free,
+        terms: Some(FounderExpectation::Count(3.try_into().unwrap())),
+        admission: BootstrapPolicy::Found,
+        entry: ServerJoinMethod::Free,
         seed_gate: SeedGate::Patient,
-        words: Words::Everywhere,
+        words: DirectiveScope::Everywhere,
         timing: BallotTiming::LAN,
     }
 }
 
 /// Returns the first `servers` test servers as a set of Paxos participants.
-pub(super) fn counted(servers: usize) -> Counted {
-    Counted {
+pub(super) fn electorate_of(servers: usize) -> Electorate {
+    Electorate {
         ids: (0..servers).map(|server| (id(server), founder(server).addr)).collect(),
-        ..Counted::default()
+        ..Electorate::default()
     }
 }

@@ -16,13 +16,13 @@ use crate::node::{Epoch, NodeId};
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
-pub struct Forgotten {
+pub struct NodeTombstone {
     /// Id of the forgotten node.
     #[cbor(n(0), with = "cbor::node_id")]
     pub id: NodeId,
     /// The node's last generation; `None` if it was not a gossip member and was known only from the replicated state.
     #[n(1)]
-    pub last: Option<LastLife>,
+    pub last: Option<LastNodeGeneration>,
     /// Sequence number of the node's last report; 0 if it made none.
     #[n(2)]
     pub report: u64,
@@ -37,7 +37,7 @@ pub struct Forgotten {
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
-pub struct LastLife {
+pub struct LastNodeGeneration {
     /// The node's epoch, which increases with each start of its agent.
     #[cbor(n(0), with = "cbor::epoch")]
     pub epoch: Epoch,

@@ -12,8 +12,8 @@ use uuid::Uuid;
 use super::{
     ballot::Ballot,
     cbor, digest,
-    speaker::Speaker,
-    terms::{MOST_FOUNDERS, Terms},
+    speaker::Author,
+    terms::{FounderExpectation, MOST_FOUNDERS},
 };
 use crate::node::{ClusterName, Endpoints, InvalidName, NodeId, NodeName};
 
@@ -39,7 +39,7 @@ impl ClusterId {
         hash.update([u8::try_from(name.as_str().len()).unwrap_or(u8::MAX)]);
         hash.update(name.as_str());
         voters.iter().for_each(|id| hash.update(id.as_bytes()));
-        digest::first(hash).into()
+        digest::truncate_digest(hash).into()
     }
 
     /// Derives the id for adopting an existing cluster from the server `kind` and the servers' own name for the cluster
@@ -51,7 +51,7 @@ impl ClusterId {
             hash.update((part.len() as u64).to_be_bytes());
             hash.update(part);
         }
-        digest::first(hash).into()
+        digest::truncate_digest(hash).into()
     }
 
     /// Returns the id as bytes.
@@ -124,7 +124,7 @@ pub struct Founder {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
-pub struct Founding {
+pub struct InitialConfig {
     #[n(0)]
     id: ClusterId,
     /// The ballot that first proposed this configuration. It does not change when a later ballot proposes it again.
@@ -151,10 +151,10 @@ pub struct Override {
     pub forced: bool,
     /// The person who named the founders.
     #[n(2)]
-    pub by: Speaker,
+    pub by: Author,
 }
 
-impl Founding {
+impl InitialConfig {
     /// Creates the initial configuration for the cluster `name` and computes its id. `founders` may be in any order.
     pub fn new(
         name: &ClusterName,
@@ -163,13 +163,13 @@ impl Founding {
         operator: Option<Override>,
     ) -> Self {
         founders.sort();
-        let mut founding = Self { id: [0; 16].into(), ballot, founders, operator };
-        founding.id = digest::first(founding.hash(name)).into();
-        founding
+        let mut initial_config = Self { id: [0; 16].into(), ballot, founders, operator };
+        initial_config.id = digest::truncate_digest(initial_config.hash(name)).into();
+        initial_config
     }
 
     /// Rebuilds a configuration from the old `record 1` state format, with the id that it was stored under.
-    pub(super) fn stored(
+    pub(super) fn from_legacy_parts(
         id: ClusterId,
         ballot: Ballot,
         founders: Vec<Founder>,
@@ -184,7 +184,7 @@ impl Founding {
     }
 
     /// Replaces the founders' ids. The cluster id and the ordinals are kept, so the result no longer matches its digest.
-    pub(super) fn renamed(mut self, rename: impl Fn(NodeId) -> NodeId) -> Self {
+    pub(super) fn map_founder_ids(mut self, rename: impl Fn(NodeId) -> NodeId) -> Self {
         self.founders.iter_mut().for_each(|founder| founder.id = rename(founder.id));
         self
     }
@@ -199,14 +199,14 @@ impl Founding {
     pub fn is_genuine(&self, name: &ClusterName) -> bool {
         self.founders.is_sorted_by(|earlier, later| earlier.id < later.id)
             && (1..=MOST_FOUNDERS).contains(&self.founders.len())
-            && self.id == digest::first(self.hash(name)).into()
+            && self.id == digest::truncate_digest(self.hash(name)).into()
     }
 
-    /// Returns true if the founders match the expected number or the named list in `terms`.
-    pub(super) fn fits(&self, terms: &Terms) -> bool {
-        match terms {
-            Terms::Count(_) => self.founders.len() == terms.expect(),
-            Terms::Named(named) => self.ids().eq(named.ids().iter().copied()),
+    /// Returns true if the founders match the expected number or the named list in `expectation`.
+    pub(super) fn matches_expectation(&self, expectation: &FounderExpectation) -> bool {
+        match expectation {
+            FounderExpectation::Count(_) => self.founders.len() == expectation.expect(),
+            FounderExpectation::Named(named) => self.ids().eq(named.ids().iter().copied()),
         }
     }
 
@@ -293,27 +293,27 @@ mod tests {
     };
 
     #[test]
-    fn only_a_whole_founding_of_this_name_is_genuine() {
+    fn rejects_config_that_is_malformed_altered_or_for_other_cluster() {
         let ballot = Ballot { round: 3, node: id(1) };
         assert_eq!(ballot.to_string(), format!("3 of {}", id(1)));
         let of = |founders: &[usize]| {
-            Founding::new(&name(), ballot, founders.iter().copied().map(founder).collect(), None)
+            InitialConfig::new(&name(), ballot, founders.iter().copied().map(founder).collect(), None)
         };
         let whole = of(&[2, 0, 1]);
         assert!(whole.is_genuine(&name()));
         assert!(!whole.is_genuine(&"other".parse().unwrap()));
         assert!(!of(&[]).is_genuine(&name()), "nobody founds");
         assert!(!of(&[0, 0, 1]).is_genuine(&name()), "one of them twice");
-        assert!(!Founding { ballot: Ballot { round: 4, ..ballot }, ..whole }.is_genuine(&name()));
+        assert!(!InitialConfig { ballot: Ballot { round: 4, ..ballot }, ..whole }.is_genuine(&name()));
     }
 
     /// The operator's name and the time are part of an override's id, so they cannot be altered afterwards.
     #[test]
-    fn who_named_the_founders_is_part_of_the_founding() {
+    fn override_author_is_part_of_cluster_id() {
         let ballot = Ballot { round: 3, node: id(1) };
         let by = |at_ms: u64| {
-            let operator = Override { by: Speaker { by: None, at_ms }, ..Override::default() };
-            Founding::new(&name(), ballot, vec![founder(0)], Some(operator)).id()
+            let operator = Override { by: Author { by: None, at_ms }, ..Override::default() };
+            InitialConfig::new(&name(), ballot, vec![founder(0)], Some(operator)).id()
         };
         assert_ne!(by(1), by(2));
     }

@@ -22,7 +22,7 @@ impl fmt::Display for OtherExpect {
 
 /// The servers and unanswered seed addresses that count towards the server limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Counting {
+pub struct ElectorateSummary {
     /// Name or id, and address, of each server.
     pub servers: Vec<(String, SocketAddr)>,
     /// Addresses that a provider lists and that have never answered.
@@ -80,17 +80,17 @@ impl fmt::Display for SilentAddr {
 }
 
 /// Maximum number of servers listed in the `too_many_servers` reason.
-const COUNTED_SHOWN: usize = 18;
+const MAX_SERVERS_SHOWN: usize = 18;
 
-impl fmt::Display for Counting {
-    /// Writes up to `COUNTED_SHOWN` entries. The limit is high because the operator needs to see each one to fix the
+impl fmt::Display for ElectorateSummary {
+    /// Writes up to `MAX_SERVERS_SHOWN` entries. The limit is high because the operator needs to see each one to fix the
     /// problem.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut items: Vec<String> =
             self.servers.iter().map(|(name, addr)| format!("{name} at {addr}")).collect();
         items.extend(self.silent.iter().map(|silent| format!("{silent}, which never answered")));
-        let more = items.len().saturating_sub(COUNTED_SHOWN);
-        items.truncate(COUNTED_SHOWN);
+        let more = items.len().saturating_sub(MAX_SERVERS_SHOWN);
+        items.truncate(MAX_SERVERS_SHOWN);
         f.write_str(&items.join("; "))?;
         if more > 0 { write!(f, "; and {more} more") } else { Ok(()) }
     }
@@ -109,9 +109,9 @@ impl fmt::Display for Founders {
 
 /// The voters that appear in only one of two lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OneSided(pub Vec<Voter>);
+pub struct UnmatchedVoters(pub Vec<Voter>);
 
-impl fmt::Display for OneSided {
+impl fmt::Display for UnmatchedVoters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<String> = self.0.iter().map(ToString::to_string).collect();
         f.write_str(if names.is_empty() { "none" } else { "" })?;
@@ -121,19 +121,19 @@ impl fmt::Display for OneSided {
 
 /// A list that is displayed with commas, and truncated if it is long.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listing<T>(pub Vec<T>);
+pub struct DisplayList<T>(pub Vec<T>);
 
 /// Maximum number of items displayed, because a provider may list thousands of addresses.
-const SHOWN: usize = 8;
+const MAX_ITEMS_SHOWN: usize = 8;
 
-impl<T: fmt::Display> fmt::Display for Listing<T> {
+impl<T: fmt::Display> fmt::Display for DisplayList<T> {
     /// Writes the first few items, separated by commas, and the number of remaining ones.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, item) in self.0.iter().take(SHOWN).enumerate() {
+        for (index, item) in self.0.iter().take(MAX_ITEMS_SHOWN).enumerate() {
             f.write_str(if index == 0 { "" } else { ", " })?;
             item.fmt(f)?;
         }
-        match self.0.len().saturating_sub(SHOWN) {
+        match self.0.len().saturating_sub(MAX_ITEMS_SHOWN) {
             0 => Ok(()),
             more => write!(f, " and {more} more"),
         }
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silence_is_told_in_steps() {
+    fn unresponsive_time_is_rounded_down_for_display() {
         let told = |seconds| Silence::from(Duration::from_secs(seconds)).to_string();
         assert_eq!(
             [0, 9, 19, 61, 7_199].map(told),
@@ -155,12 +155,12 @@ mod tests {
     }
 
     #[test]
-    fn whoever_makes_too_many_is_named_with_the_providers_that_list_him() {
+    fn electorate_summary_names_servers_seeds_and_providers() {
         let addr = |last: u8| SocketAddr::from(([10, 0, 0, last], 1));
         let by = Arc::new(["dns".into(), "file".into()].into());
         let silent = SilentAddr { addr: addr(2), listed: Some((Duration::from_secs(61).into(), by)) };
         let told = "10.0.0.2:1 (silent for 1 min, listed by dns and by file), which never answered";
-        let counting = |servers: u8| Counting {
+        let counting = |servers: u8| ElectorateSummary {
             servers: (1..=servers).map(|server| (format!("n{server}"), addr(server))).collect(),
             silent: vec![silent.clone(), SilentAddr { addr: addr(3), listed: None }],
         };
@@ -172,8 +172,8 @@ mod tests {
     }
 
     #[test]
-    fn a_sentence_names_eight_of_many() {
-        assert_eq!(Listing(vec![1, 2]).to_string(), "1, 2");
-        assert_eq!(Listing((1..=10).collect()).to_string(), "1, 2, 3, 4, 5, 6, 7, 8 and 2 more");
+    fn long_list_is_truncated_to_eight_items() {
+        assert_eq!(DisplayList(vec![1, 2]).to_string(), "1, 2");
+        assert_eq!(DisplayList((1..=10).collect()).to_string(), "1, 2, 3, 4, 5, 6, 7, 8 and 2 more");
     }
 }

@@ -10,42 +10,42 @@ use super::founding::ClusterId;
 use crate::node::NodeId;
 
 /// Time for which a server counts as waiting after it last said so. A waiting server repeats that every second.
-pub(super) const SEEN_FOR: Duration = Duration::from_secs(3);
+pub(super) const SERVER_WAITING_TTL: Duration = Duration::from_secs(3);
 /// Interval between requests to the other founders.
-const ASK_EVERY: Duration = Duration::from_millis(300);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(300);
 /// Time for which the local server is held back after a message from another founder's check, so that concurrent checks
 /// succeed together.
-const HOLD_FOR: Duration = Duration::from_millis(1_500);
+const START_HOLD_DURATION: Duration = Duration::from_millis(1_500);
 
 /// The state of the check that no founder's server has data. It is valid only for the local server's current wait.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Look {
+pub(super) struct EmptyDataCheck {
     /// The cluster and the founders to check; `None` while no check is needed.
     target: Option<(ClusterId, BTreeSet<NodeId>)>,
     /// The number that identifies the current round's requests.
     number: u64,
     /// Founders that have confirmed in this round that they have no data.
-    seen: BTreeSet<NodeId>,
+    confirmed: BTreeSet<NodeId>,
     /// Number of consecutive rounds in which all founders had no data. Two are needed, to prove that all had none at
     /// one moment between the rounds.
     rounds: u8,
-    asked_at: Option<Instant>,
+    requested_at: Option<Instant>,
     /// Time of the last message from another founder that is running its own check.
-    looked_at: Option<Instant>,
+    peer_check_at: Option<Instant>,
 }
 
 /// The requests of the no-data check that are due to be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Questions {
+pub(super) struct EmptyDataRequests {
     pub(super) number: u64,
     pub(super) holds: bool,
     pub(super) to: Vec<NodeId>,
 }
 
-impl Look {
+impl EmptyDataCheck {
     /// Starts checking these founders, unless the same check is already running. Request numbers start at a random
     /// value, so that late responses to an earlier check or process are ignored.
-    pub(super) fn begin(
+    pub(super) fn start(
         &mut self,
         cluster_id: ClusterId,
         founders: BTreeSet<NodeId>,
@@ -55,14 +55,14 @@ impl Look {
         if self.target != target {
             // The low bits leave room to number all rounds of this check.
             let number = u64::from(draw()) << 31;
-            *self = Self { target, number, looked_at: self.looked_at, ..Self::default() };
+            *self = Self { target, number, peer_check_at: self.peer_check_at, ..Self::default() };
             self.end_round();
         }
     }
 
     /// Ends the check and discards its results.
-    pub(super) fn end(&mut self) {
-        *self = Self { looked_at: self.looked_at, ..Self::default() };
+    pub(super) fn reset(&mut self) {
+        *self = Self { peer_check_at: self.peer_check_at, ..Self::default() };
     }
 
     /// Returns true if all founders had no data at the same moment during this check.
@@ -71,51 +71,51 @@ impl Look {
     }
 
     /// Returns the founders that have not confirmed in this round that they have no data.
-    pub(super) fn unseen(&self) -> Vec<NodeId> {
+    pub(super) fn unconfirmed(&self) -> Vec<NodeId> {
         let founders = self.target.iter().flat_map(|(_, founders)| founders);
-        founders.filter(|id| !self.seen.contains(id)).copied().collect()
+        founders.filter(|id| !self.confirmed.contains(id)).copied().collect()
     }
 
     /// Returns the requests that are due now, if any.
-    pub(super) fn ask(&mut self, now: Instant) -> Option<Questions> {
-        let is_due = self.asked_at.is_none_or(|asked| asked + ASK_EVERY <= now);
-        if !self.is_under_way() || !is_due {
+    pub(super) fn poll_requests(&mut self, now: Instant) -> Option<EmptyDataRequests> {
+        let is_due = self.requested_at.is_none_or(|asked| asked + REQUEST_INTERVAL <= now);
+        if !self.is_running() || !is_due {
             return None;
         }
-        self.asked_at = Some(now);
-        Some(Questions { number: self.number, holds: self.rounds > 0, to: self.unseen() })
+        self.requested_at = Some(now);
+        Some(EmptyDataRequests { number: self.number, holds: self.rounds > 0, to: self.unconfirmed() })
     }
 
     /// Returns the time of the next request or of the end of the hold on the local server, whichever is earlier.
-    pub(super) fn wake(&self, now: Instant) -> Option<Instant> {
-        let next = self.asked_at.filter(|_| self.is_under_way()).map(|asked| asked + ASK_EVERY);
-        let free = self.looked_at.map(|at| at + HOLD_FOR).filter(|free| *free > now);
+    pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        let next = self.requested_at.filter(|_| self.is_running()).map(|asked| asked + REQUEST_INTERVAL);
+        let free = self.peer_check_at.map(|at| at + START_HOLD_DURATION).filter(|free| *free > now);
         [next, free].into_iter().flatten().min()
     }
 
     /// Records a founder's response. A negative response restarts the check from the first round.
-    pub(super) fn note_answer(&mut self, from: NodeId, number: u64, is_blank: bool) {
+    pub(super) fn record_response(&mut self, from: NodeId, number: u64, is_empty: bool) {
         let is_asked = self.target.as_ref().is_some_and(|(_, founders)| founders.contains(&from));
         if number != self.number || !is_asked || self.has_passed() {
             return;
         }
-        if is_blank {
-            self.seen.insert(from);
+        if is_empty {
+            self.confirmed.insert(from);
             self.end_round();
         } else {
             self.number += 1;
             self.rounds = 0;
-            self.seen.clear();
+            self.confirmed.clear();
         }
     }
 
     fn end_round(&mut self) {
-        while self.is_under_way() && self.unseen().is_empty() {
+        while self.is_running() && self.unconfirmed().is_empty() {
             self.rounds += 1;
             self.number += 1;
-            self.asked_at = None;
+            self.requested_at = None;
             if !self.has_passed() {
-                self.seen.clear();
+                self.confirmed.clear();
             }
             if self.target.as_ref().is_some_and(|(_, founders)| !founders.is_empty()) {
                 break;
@@ -124,35 +124,35 @@ impl Look {
     }
 
     /// Returns true if the check is running and has not succeeded yet.
-    pub(super) fn is_under_way(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         self.target.is_some() && !self.has_passed()
     }
 
     /// Records that another founder's check may be about to succeed, which briefly holds back the local server.
-    pub(super) fn note_other(&mut self, now: Instant) {
-        self.looked_at = Some(now);
+    pub(super) fn record_peer_check(&mut self, now: Instant) {
+        self.peer_check_at = Some(now);
     }
 
     /// Returns true while the local server must not start because another founder is running its check.
-    pub(super) fn is_held(&self, now: Instant) -> bool {
-        self.looked_at.is_some_and(|at| now < at + HOLD_FOR)
+    pub(super) fn is_start_held(&self, now: Instant) -> bool {
+        self.peer_check_at.is_some_and(|at| now < at + START_HOLD_DURATION)
     }
 }
 
 /// Test-only access for the model check of the decision table, which saves and restores the state of a check.
 #[cfg(test)]
-impl Look {
-    pub(super) fn at(
+impl EmptyDataCheck {
+    pub(super) fn from_progress(
         cluster_id: ClusterId,
         founders: BTreeSet<NodeId>,
         seen: BTreeSet<NodeId>,
         rounds: u8,
     ) -> Self {
-        Self { target: Some((cluster_id, founders)), seen, rounds, ..Self::default() }
+        Self { target: Some((cluster_id, founders)), confirmed: seen, rounds, ..Self::default() }
     }
 
     pub(super) fn progress(&self) -> Option<(u8, &BTreeSet<NodeId>)> {
-        self.target.as_ref().map(|_| (self.rounds, &self.seen))
+        self.target.as_ref().map(|_| (self.rounds, &self.confirmed))
     }
 
     pub(super) fn number(&self) -> u64 {
@@ -164,85 +164,92 @@ impl Look {
 mod tests {
     use super::{super::fixture::id, *};
 
-    fn look() -> (Look, Instant) {
+    fn started_check() -> (EmptyDataCheck, Instant) {
         #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
         let now = Instant::now();
-        let mut look = Look::default();
-        look.begin([1; 16].into(), [id(1), id(2)].into(), || 7);
-        (look, now)
+        let mut check = EmptyDataCheck::default();
+        check.start([1; 16].into(), [id(1), id(2)].into(), || 7);
+        (check, now)
     }
 
     #[test]
-    fn each_is_seen_once_more_after_all_were_seen() {
-        let (mut look, now) = look();
-        let Questions { number, holds, to } = look.ask(now).unwrap();
+    fn check_passes_only_after_two_full_rounds() {
+        let (mut check, now) = started_check();
+        let EmptyDataRequests { number, holds, to } = check.poll_requests(now).unwrap();
         assert_eq!((holds, to), (false, vec![id(1), id(2)]));
-        look.note_answer(id(1), number, true);
-        look.note_answer(id(2), number, true);
-        assert!(!look.has_passed());
-        let again = look.ask(now).unwrap();
-        look.note_answer(id(1), number, true);
+        check.record_response(id(1), number, true);
+        check.record_response(id(2), number, true);
+        assert!(!check.has_passed());
+        let again = check.poll_requests(now).unwrap();
+        check.record_response(id(1), number, true);
         assert_eq!(
-            (again.to, look.unseen().len()),
+            (again.to, check.unconfirmed().len()),
             (vec![id(1), id(2)], 2),
             "an answer to an earlier question is none"
         );
         assert!(again.holds, "others are not started while this node is about to pass");
-        look.note_answer(id(1), again.number, true);
-        look.note_answer(id(2), again.number, true);
-        assert!(look.has_passed());
-        look.end();
-        assert!(!look.has_passed());
+        check.record_response(id(1), again.number, true);
+        check.record_response(id(2), again.number, true);
+        assert!(check.has_passed());
+        check.reset();
+        assert!(!check.has_passed());
     }
 
     #[test]
-    fn one_that_is_not_blank_takes_all_back() {
-        let (mut look, now) = look();
-        let Questions { number, .. } = look.ask(now).unwrap();
-        look.note_answer(id(1), number, true);
-        look.note_answer(id(2), number, false);
-        look.note_answer(id(1), number, true);
-        assert_eq!(look.unseen(), [id(1), id(2)], "an answer to a question before that says nothing of now");
-        let Questions { number, .. } = look.ask(now + ASK_EVERY).unwrap();
-        look.note_answer(id(9), number, true);
-        assert_eq!(look.unseen().len(), 2, "a stranger's answer is none");
+    fn negative_response_restarts_check() {
+        let (mut check, now) = started_check();
+        let EmptyDataRequests { number, .. } = check.poll_requests(now).unwrap();
+        check.record_response(id(1), number, true);
+        check.record_response(id(2), number, false);
+        check.record_response(id(1), number, true);
+        assert_eq!(
+            check.unconfirmed(),
+            [id(1), id(2)],
+            "an answer to a question before that says nothing of now"
+        );
+        let EmptyDataRequests { number, .. } = check.poll_requests(now + REQUEST_INTERVAL).unwrap();
+        check.record_response(id(9), number, true);
+        assert_eq!(check.unconfirmed().len(), 2, "a stranger's answer is none");
     }
 
     #[test]
-    fn a_founder_without_others_has_seen_them_all() {
-        let mut look = Look::default();
-        look.begin([1; 16].into(), BTreeSet::new(), || 7);
-        assert!(look.has_passed());
+    fn sole_founder_passes_immediately() {
+        let mut check = EmptyDataCheck::default();
+        check.start([1; 16].into(), BTreeSet::new(), || 7);
+        assert!(check.has_passed());
     }
 
     /// The second round has been aborted while responses to both rounds are still in flight.
     #[test]
-    fn no_late_answer_counts_after_one_that_was_not_blank() {
-        let (mut look, now) = look();
-        let first = look.ask(now).unwrap().number;
+    fn late_responses_are_ignored_after_negative_response() {
+        let (mut check, now) = started_check();
+        let first = check.poll_requests(now).unwrap().number;
         assert!(first >= 1 << 31, "far from those of an earlier wait");
-        let answer = |look: &mut Look, number| {
-            look.note_answer(id(1), number, true);
-            look.note_answer(id(2), number, true);
+        let answer = |check: &mut EmptyDataCheck, number| {
+            check.record_response(id(1), number, true);
+            check.record_response(id(2), number, true);
         };
-        answer(&mut look, first);
-        let second = look.ask(now).unwrap().number;
-        look.note_answer(id(1), second, false);
+        answer(&mut check, first);
+        let second = check.poll_requests(now).unwrap().number;
+        check.record_response(id(1), second, false);
         for number in [first, second] {
-            answer(&mut look, number);
+            answer(&mut check, number);
         }
-        assert_eq!(look.unseen(), [id(1), id(2)]);
+        assert_eq!(check.unconfirmed(), [id(1), id(2)]);
     }
 
     #[test]
-    fn another_that_looks_holds_the_server_here_whatever_this_one_looks_for() {
-        let (mut look, now) = look();
-        assert!(!look.is_held(now));
-        look.note_other(now);
-        look.begin([2; 16].into(), [id(1)].into(), || 7);
-        assert!(look.is_held(now));
-        look.end();
-        assert!(look.is_held(now) && !look.is_held(now + HOLD_FOR));
-        assert_eq!((look.wake(now), look.wake(now + HOLD_FOR)), (Some(now + HOLD_FOR), None));
+    fn peer_check_delays_local_start_regardless_of_own_check() {
+        let (mut check, now) = started_check();
+        assert!(!check.is_start_held(now));
+        check.record_peer_check(now);
+        check.start([2; 16].into(), [id(1)].into(), || 7);
+        assert!(check.is_start_held(now));
+        check.reset();
+        assert!(check.is_start_held(now) && !check.is_start_held(now + START_HOLD_DURATION));
+        assert_eq!(
+            (check.next_deadline(now), check.next_deadline(now + START_HOLD_DURATION)),
+            (Some(now + START_HOLD_DURATION), None)
+        );
     }
 }

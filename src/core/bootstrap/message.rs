@@ -9,10 +9,10 @@ use super::{
     ballot::Ballot,
     cbor,
     certificate::Acceptance,
-    counted::Counted,
-    founding::{ClusterId, Founder, Founding},
-    knowledge::Knowledge,
-    terms::Terms,
+    counted::Electorate,
+    founding::{ClusterId, Founder, InitialConfig},
+    knowledge::ReplicatedState,
+    terms::FounderExpectation,
 };
 use crate::{
     node::{ClusterName, NodeId},
@@ -61,48 +61,48 @@ pub enum Body {
     /// An unsolicited push of the sender's replicated state. The sender could be spoofed, so the receiver follows up
     /// with `Ask` instead of merging it.
     #[n(7)]
-    Known(#[n(0)] Box<Knowledge>),
+    Known(#[n(0)] Box<ReplicatedState>),
     /// Asks a founder whether its server currently has no data and is waiting to start.
     #[n(8)]
-    Look(#[n(0)] Looked),
+    Look(#[n(0)] EmptyDataProbe),
     /// Response to `Look`: the server has no data and is waiting to start.
     #[n(9)]
-    Blank(#[n(0)] Looked),
+    Blank(#[n(0)] EmptyDataProbe),
     /// Response to `Look`: the server has data, is not waiting, or is in an unknown state.
     #[n(10)]
-    NotBlank(#[n(0)] Looked),
+    NotBlank(#[n(0)] EmptyDataProbe),
     /// Requests the receiver's replicated state. The response must echo the random number, which only the receiver
     /// learns.
     #[n(11)]
     Ask(#[n(0)] u64),
     /// Response to `Ask`, with the sender's replicated state.
     #[n(12)]
-    Answer(#[n(0)] Box<Answer>),
+    Answer(#[n(0)] Box<ReplicatedStateResponse>),
 }
 
 impl Body {
     /// Builds a message that pushes the whole replicated state.
-    pub(super) fn known(knowledge: &Knowledge) -> Self {
-        Self::Known(Box::new(knowledge.clone()))
+    pub(super) fn state_push(state: &ReplicatedState) -> Self {
+        Self::Known(Box::new(state.clone()))
     }
 }
 
 /// The response to a request for a node's replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(map)]
-pub struct Answer {
+pub struct ReplicatedStateResponse {
     /// The random number from the request.
     #[n(0)]
     pub number: u64,
     /// The sender's replicated state.
     #[n(1)]
-    pub knowledge: Knowledge,
+    pub knowledge: ReplicatedState,
 }
 
 /// The payload of requests and responses in the check that no founder's server has data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(map)]
-pub struct Looked {
+pub struct EmptyDataProbe {
     /// The cluster.
     #[n(0)]
     pub cluster_id: ClusterId,
@@ -123,10 +123,10 @@ pub struct Prepare {
     pub ballot: Ballot,
     /// The proposer's `--bootstrap-expect` or `--founders` setting.
     #[n(1)]
-    pub terms: Terms,
+    pub terms: FounderExpectation,
     /// The servers that the proposer counts as possible participants.
     #[n(2)]
-    pub counted: Counted,
+    pub counted: Electorate,
 }
 
 /// The positive response to a [`Prepare`].
@@ -156,7 +156,7 @@ pub struct AcceptedBefore {
     pub ballot: Ballot,
     /// The accepted configuration.
     #[n(1)]
-    pub founding: Founding,
+    pub founding: InitialConfig,
 }
 
 /// The request of Paxos phase 2.
@@ -168,13 +168,13 @@ pub struct Accept {
     pub ballot: Ballot,
     /// The proposer's `--bootstrap-expect` or `--founders` setting.
     #[n(1)]
-    pub terms: Terms,
+    pub terms: FounderExpectation,
     /// The proposed initial configuration. A ballot never proposes more than one.
     #[n(2)]
-    pub founding: Founding,
+    pub founding: InitialConfig,
     /// The servers that the proposer counts as possible participants.
     #[n(3)]
-    pub counted: Counted,
+    pub counted: Electorate,
 }
 
 /// The refusal of a [`Prepare`] or an [`Accept`].
@@ -192,7 +192,7 @@ pub struct Nack {
     pub refusal: Refusal,
     /// The servers that the sender counts, if it refused because of the server count.
     #[n(3)]
-    pub counted: Option<Counted>,
+    pub counted: Option<Electorate>,
 }
 
 /// The reason for which a ballot is refused.

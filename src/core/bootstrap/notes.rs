@@ -5,18 +5,18 @@ use serde::{Deserialize, Serialize};
 
 use super::{founding::ClusterId, server::ServerReport, server_id::ServerId};
 
-/// Stands in for the server id when `bootstrap` was the response to an anonymous request. It is an id and not a variant of [`Told`]
+/// Stands in for the server id when `bootstrap` was the response to an anonymous request. It is an id and not a variant of [`BootstrapRecipient`]
 /// so that earlier versions can read the record; they treat it as another server and wait.
 const ANONYMOUS: &str = "(anonymous request)";
 
 /// The local server's start history in one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Notes {
+pub struct StartHistory {
     /// The cluster.
     pub cluster_id: ClusterId,
     /// The server that was told to initialise.
-    pub told: Told,
+    pub told: BootstrapRecipient,
     /// True once the server has been started or has reported data.
     pub begun: bool,
     /// The highest member number under which a local server has been started, if members are numbered.
@@ -46,7 +46,7 @@ pub struct LastStart {
 /// The server that was told to initialise.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Told {
+pub enum BootstrapRecipient {
     /// No server has been told to initialise.
     #[default]
     Nobody,
@@ -56,7 +56,7 @@ pub enum Told {
     Anybody,
 }
 
-impl Told {
+impl BootstrapRecipient {
     /// Returns the placeholder for an anonymous request, made before any server had reported itself.
     pub(super) fn anonymous() -> Self {
         Self::Server(ANONYMOUS.to_owned().try_into().expect("the constant is a valid server id"))
@@ -70,19 +70,19 @@ impl Told {
 
 /// The classification of a server without data, based on the start history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Blank {
+pub(super) enum EmptyServerClass {
     /// The server may initialise: no local server has been started, and no other was told to initialise.
     New,
     /// The server may have initialised earlier and then lost its data.
-    Again,
+    PossibleDataLoss,
 }
 
-impl Notes {
+impl StartHistory {
     /// Creates an empty start history for a cluster.
     pub(super) fn new(cluster_id: ClusterId) -> Self {
         Self {
             cluster_id,
-            told: Told::Nobody,
+            told: BootstrapRecipient::Nobody,
             begun: false,
             number: None,
             named: false,
@@ -92,13 +92,13 @@ impl Notes {
     }
 
     /// Returns true if a local server has been told to initialise, or has been started, in this cluster.
-    pub(super) fn is_own(&self) -> bool {
-        self.begun || self.told != Told::Nobody
+    pub(super) fn may_have_started(&self) -> bool {
+        self.begun || self.told != BootstrapRecipient::Nobody
     }
 
     /// Records that the server has been started, with its member number if it has one. `is_newcomer` is true if it adds
     /// itself to the cluster during this start.
-    pub(super) fn note_begun(&mut self, number: Option<u16>, is_newcomer: bool) {
+    pub(super) fn record_started(&mut self, number: Option<u16>, is_newcomer: bool) {
         self.begun = true;
         self.newcomer |= is_newcomer;
         self.number = self.number.max(number);
@@ -107,7 +107,7 @@ impl Notes {
     /// Returns true if `number` is higher than the member number of every earlier local start, and there was such a
     /// start. Numbers are never reused, so the server was admitted again as a new member and is expected to have no
     /// data.
-    pub(super) fn is_anew(&self, number: Option<u16>) -> bool {
+    pub(super) fn is_readmitted(&self, number: Option<u16>) -> bool {
         self.number.is_some() && self.number < number
     }
 
@@ -115,34 +115,39 @@ impl Notes {
     ///
     /// An anonymous request may come from a person or a monitor, so it is no evidence that a later server has lost data. It is
     /// still recorded, because a server that never reports itself may start on it, and an override must not displace that server.
-    pub(super) fn note_told(&mut self, server: Option<&ServerId>) {
+    pub(super) fn record_recipient(&mut self, server: Option<&ServerId>) {
         self.told = match (&self.told, server) {
-            (Told::Nobody, None) => Told::anonymous(),
+            (BootstrapRecipient::Nobody, None) => BootstrapRecipient::anonymous(),
             (_, None) => return,
-            (told, Some(id)) if told.is_unclaimed() => Told::Server(id.clone()),
-            (Told::Server(told), Some(id)) if told == id => return,
-            (_, Some(_)) => Told::Anybody,
+            (told, Some(id)) if told.is_unclaimed() => BootstrapRecipient::Server(id.clone()),
+            (BootstrapRecipient::Server(told), Some(id)) if told == id => return,
+            (_, Some(_)) => BootstrapRecipient::Anybody,
         };
     }
 
     /// Records a server's progress counter. For the same server the counter never decreases, unless `goes_back` is set.
-    pub(super) fn note_start(&mut self, server_id: &ServerId, number: u64, goes_back: bool) {
-        let before = self.start_of(server_id).filter(|_| !goes_back).unwrap_or(0);
+    pub(super) fn record_progress(&mut self, server_id: &ServerId, number: u64, goes_back: bool) {
+        let before = self.progress_of(server_id).filter(|_| !goes_back).unwrap_or(0);
         self.last_start = Some(LastStart { server_id: server_id.clone(), number: number.max(before) });
     }
 
     /// Returns the progress counter recorded for this server, if any.
-    pub(super) fn start_of(&self, server_id: &ServerId) -> Option<u64> {
+    pub(super) fn progress_of(&self, server_id: &ServerId) -> Option<u64> {
         self.last_start.as_ref().filter(|last| last.server_id == *server_id).map(|last| last.number)
     }
 
     /// Decides whether a server without data is new or may have lost its data.
-    pub(super) fn judge_blank(&self, server: &ServerReport) -> Blank {
+    pub(super) fn classify_empty_server(&self, server: &ServerReport) -> EmptyServerClass {
         let id = &server.server_id;
-        let is_told = self.told.is_unclaimed() || matches!(&self.told, Told::Server(told) if told == id);
+        let is_told =
+            self.told.is_unclaimed() || matches!(&self.told, BootstrapRecipient::Server(told) if told == id);
         // A first start may have failed before anything was written, for example because a port was in use.
-        let is_unwritten = server.unwritten && self.start_of(id).is_some();
-        if is_told && (is_unwritten || !self.begun) { Blank::New } else { Blank::Again }
+        let is_unwritten = server.unwritten && self.progress_of(id).is_some();
+        if is_told && (is_unwritten || !self.begun) {
+            EmptyServerClass::New
+        } else {
+            EmptyServerClass::PossibleDataLoss
+        }
     }
 }
 
@@ -154,56 +159,70 @@ mod tests {
         name.to_owned().try_into().unwrap()
     }
 
-    fn blank(name: &str) -> ServerReport {
+    fn empty_server(name: &str) -> ServerReport {
         ServerReport::blank(server(name))
     }
 
     #[test]
-    fn a_server_that_was_told_under_its_own_id_alone_is_new_until_it_begins() {
-        let mut notes = Notes::new([1; 16].into());
-        assert_eq!(notes.judge_blank(&blank("a")), Blank::New);
-        notes.note_told(Some(&server("a")));
-        assert_eq!(notes.judge_blank(&blank("a")), Blank::New);
-        assert_eq!(notes.judge_blank(&blank("b")), Blank::Again, "its id went with its data");
-        notes.begun = true;
-        assert_eq!(notes.judge_blank(&blank("a")), Blank::Again);
+    fn sole_recipient_of_bootstrap_decision_is_new_until_started() {
+        let mut history = StartHistory::new([1; 16].into());
+        assert_eq!(history.classify_empty_server(&empty_server("a")), EmptyServerClass::New);
+        history.record_recipient(Some(&server("a")));
+        assert_eq!(history.classify_empty_server(&empty_server("a")), EmptyServerClass::New);
+        assert_eq!(
+            history.classify_empty_server(&empty_server("b")),
+            EmptyServerClass::PossibleDataLoss,
+            "its id went with its data"
+        );
+        history.begun = true;
+        assert_eq!(history.classify_empty_server(&empty_server("a")), EmptyServerClass::PossibleDataLoss);
     }
 
     /// The server id alone cannot show this, because it may be kept in a file that survives the loss of the data.
     #[test]
-    fn a_server_that_began_and_never_wrote_anything_is_new() {
-        let unwritten = ServerReport { unwritten: true, ..blank("a") };
-        for (server, judged) in [(unwritten, Blank::New), (blank("a"), Blank::Again)] {
-            let mut notes = Notes::new([1; 16].into());
-            notes.note_told(Some(&server.server_id));
-            notes.note_begun(None, false);
-            assert_eq!(notes.judge_blank(&server), Blank::Again, "who knows what began");
-            notes.note_start(&server.server_id, 1, false);
-            assert_eq!(notes.judge_blank(&server), judged);
-            notes.note_start(&"etcd:9/8".to_owned().try_into().unwrap(), 4, false);
-            assert_eq!(notes.judge_blank(&server), Blank::Again, "it has run");
+    fn started_server_that_wrote_nothing_is_new() {
+        let unwritten = ServerReport { unwritten: true, ..empty_server("a") };
+        for (server, judged) in
+            [(unwritten, EmptyServerClass::New), (empty_server("a"), EmptyServerClass::PossibleDataLoss)]
+        {
+            let mut history = StartHistory::new([1; 16].into());
+            history.record_recipient(Some(&server.server_id));
+            history.record_started(None, false);
+            assert_eq!(
+                history.classify_empty_server(&server),
+                EmptyServerClass::PossibleDataLoss,
+                "who knows what began"
+            );
+            history.record_progress(&server.server_id, 1, false);
+            assert_eq!(history.classify_empty_server(&server), judged);
+            history.record_progress(&"etcd:9/8".to_owned().try_into().unwrap(), 4, false);
+            assert_eq!(
+                history.classify_empty_server(&server),
+                EmptyServerClass::PossibleDataLoss,
+                "it has run"
+            );
         }
     }
 
     #[test]
-    fn an_anonymous_request_neither_claims_nor_releases_the_first_start() {
-        let mut notes = Notes::new([1; 16].into());
-        notes.note_told(None);
-        assert!(notes.is_own(), "a server that never reports itself may have started");
-        assert_eq!(notes.judge_blank(&blank("a")), Blank::New);
-        notes.note_told(Some(&server("a")));
-        notes.note_told(None);
-        assert_eq!(notes.told, Told::Server(server("a")));
-        assert_eq!(notes.judge_blank(&blank("b")), Blank::Again);
+    fn anonymous_request_neither_claims_nor_releases_first_start() {
+        let mut history = StartHistory::new([1; 16].into());
+        history.record_recipient(None);
+        assert!(history.may_have_started(), "a server that never reports itself may have started");
+        assert_eq!(history.classify_empty_server(&empty_server("a")), EmptyServerClass::New);
+        history.record_recipient(Some(&server("a")));
+        history.record_recipient(None);
+        assert_eq!(history.told, BootstrapRecipient::Server(server("a")));
+        assert_eq!(history.classify_empty_server(&empty_server("b")), EmptyServerClass::PossibleDataLoss);
     }
 
     #[test]
-    fn a_server_may_be_told_twice_and_two_servers_are_anybody() {
-        let mut notes = Notes::new([1; 16].into());
-        notes.note_told(Some(&server("a")));
-        notes.note_told(Some(&server("a")));
-        assert_eq!(notes.told, Told::Server(server("a")));
-        notes.note_told(Some(&server("b")));
-        assert_eq!(notes.told, Told::Anybody);
+    fn recipient_becomes_anybody_only_after_second_server_id() {
+        let mut history = StartHistory::new([1; 16].into());
+        history.record_recipient(Some(&server("a")));
+        history.record_recipient(Some(&server("a")));
+        assert_eq!(history.told, BootstrapRecipient::Server(server("a")));
+        history.record_recipient(Some(&server("b")));
+        assert_eq!(history.told, BootstrapRecipient::Anybody);
     }
 }

@@ -9,13 +9,13 @@ use minicbor::{Decode, Decoder, decode::Error};
 use super::{
     cbor,
     certificate::Certificate,
-    founding::Founding,
-    knowledge::{Knowledge, Retirement, Words},
-    message::{Answer, Body, Message},
-    record::FoundingRecord,
+    founding::InitialConfig,
+    knowledge::{DirectiveScope, ReplicatedState, Retirement},
+    message::{Body, Message, ReplicatedStateResponse},
+    record::BootstrapRecord,
     report::Report,
     terms::MOST_FOUNDERS,
-    word::Word,
+    word::Directive,
 };
 use crate::{
     node::{ClusterName, NodeId},
@@ -24,14 +24,14 @@ use crate::{
 
 /// Maximum number of signed entries to verify in an unsolicited state push. One new entry is enough to trigger a
 /// request to the sender.
-const UNASKED: usize = 4;
+const MAX_VERIFIED_PER_PUSH: usize = 4;
 /// Maximum number of signed entries to verify in the response to a state request.
-const ASKED: usize = 128;
+const MAX_VERIFIED_PER_RESPONSE: usize = 128;
 
 /// A CBOR item that has not been decoded yet.
-struct Raw<'b>(&'b [u8]);
+struct RawCborItem<'b>(&'b [u8]);
 
-impl<'b, C> Decode<'b, C> for Raw<'b> {
+impl<'b, C> Decode<'b, C> for RawCborItem<'b> {
     fn decode(d: &mut Decoder<'b>, _: &mut C) -> Result<Self, Error> {
         let begin = d.position();
         d.skip()?;
@@ -42,40 +42,40 @@ impl<'b, C> Decode<'b, C> for Raw<'b> {
 /// A [`Message`] whose body has not been decoded yet.
 #[derive(Decode)]
 #[cbor(map)]
-struct Outside<'b> {
+struct RawBootstrapMessage<'b> {
     #[cbor(n(0), with = "cbor::text")]
     cluster_name: ClusterName,
     #[b(1)]
-    body: Raw<'b>,
+    body: RawCborItem<'b>,
 }
 
 /// The variants of [`Body`] that carry replicated state, with that state not yet decoded.
 #[derive(Decode)]
-enum Telling<'b> {
+enum RawStateBody<'b> {
     #[n(7)]
-    Known(#[b(0)] Raw<'b>),
+    Known(#[b(0)] RawCborItem<'b>),
     #[n(12)]
-    Answer(#[b(0)] Told<'b>),
+    Answer(#[b(0)] RawStateResponse<'b>),
 }
 
-/// An [`Answer`] whose replicated state has not been decoded yet.
+/// An [`ReplicatedStateResponse`] whose replicated state has not been decoded yet.
 #[derive(Decode)]
 #[cbor(map)]
-struct Told<'b> {
+struct RawStateResponse<'b> {
     #[n(0)]
     number: u64,
     #[b(1)]
-    knowledge: Raw<'b>,
+    knowledge: RawCborItem<'b>,
 }
 
 /// A [`Certificate`] whose signed acceptances have not been decoded or verified yet.
 #[derive(Decode)]
 #[cbor(map)]
-struct Proof<'b> {
+struct RawCertificate<'b> {
     #[n(0)]
-    founding: Founding,
+    founding: InitialConfig,
     #[b(1)]
-    acceptances: Raw<'b>,
+    acceptances: RawCborItem<'b>,
 }
 
 impl Message {
@@ -85,19 +85,24 @@ impl Message {
     ///
     /// # Errors
     /// Fails if the bytes are not a valid message.
-    pub(crate) fn open(
+    pub(crate) fn decode_and_verify(
         bytes: &[u8],
-        record: &FoundingRecord,
+        record: &BootstrapRecord,
         can_ask: bool,
         is_awaited: impl FnOnce(u64) -> bool,
     ) -> Result<Self, Error> {
-        let Outside { cluster_name, body: Raw(body) } = minicbor::decode(bytes)?;
+        let RawBootstrapMessage { cluster_name, body: RawCborItem(body) } = minicbor::decode(bytes)?;
         let body = match minicbor::decode(body) {
-            Ok(Telling::Known(known)) if can_ask => Body::Known(Box::new(news(&known, record, UNASKED)?)),
-            Ok(Telling::Answer(Told { number, knowledge })) if is_awaited(number) => {
-                Body::Answer(Box::new(Answer { number, knowledge: news(&knowledge, record, ASKED)? }))
+            Ok(RawStateBody::Known(known)) if can_ask => {
+                Body::Known(Box::new(verify_new_entries(&known, record, MAX_VERIFIED_PER_PUSH)?))
             }
-            Ok(Telling::Known(_) | Telling::Answer(_)) => Body::Known(Box::default()),
+            Ok(RawStateBody::Answer(RawStateResponse { number, knowledge })) if is_awaited(number) => {
+                Body::Answer(Box::new(ReplicatedStateResponse {
+                    number,
+                    knowledge: verify_new_entries(&knowledge, record, MAX_VERIFIED_PER_RESPONSE)?,
+                }))
+            }
+            Ok(RawStateBody::Known(_) | RawStateBody::Answer(_)) => Body::Known(Box::default()),
             Err(error) if error.is_unknown_variant() => minicbor::decode(body)?,
             Err(error) => return Err(error),
         };
@@ -105,22 +110,26 @@ impl Message {
     }
 }
 
-/// Verifies and returns up to `most` entries of a peer's replicated state that are new to this node.
-fn news(told: &Raw<'_>, record: &FoundingRecord, most: usize) -> Result<Knowledge, Error> {
+/// Verifies and returns up to `max` entries of a peer's replicated state that are new to this node.
+fn verify_new_entries(
+    told: &RawCborItem<'_>,
+    record: &BootstrapRecord,
+    max: usize,
+) -> Result<ReplicatedState, Error> {
     let known = &record.knowledge;
-    let (mut news, mut left) = (Knowledge::default(), most);
-    let mut reserved = usize::from(most == ASKED);
+    let (mut news, mut left) = (ReplicatedState::default(), max);
+    let mut reserved = usize::from(max == MAX_VERIFIED_PER_RESPONSE);
     let mut lists = Decoder::new(told.0);
     for part in lists.map_iter()? {
-        let (kind, Raw(list)): (u32, _) = part?;
+        let (kind, RawCborItem(list)): (u32, _) = part?;
         match kind {
             0 => {
                 for proof in Decoder::new(list).array_iter()? {
-                    let Raw(bytes) = proof?;
-                    let Proof { founding, acceptances } = minicbor::decode(bytes)?;
+                    let RawCborItem(bytes) = proof?;
+                    let RawCertificate { founding: initial_config, acceptances } = minicbor::decode(bytes)?;
                     let count = Decoder::new(acceptances.0).array()?;
                     let is_sound = count.is_some_and(|count| count <= 2 * MOST_FOUNDERS as u64);
-                    if record.wants_founding(founding.id()) && is_sound && left > 0 {
+                    if record.wants_initial_config(initial_config.id()) && is_sound && left > 0 {
                         left -= 1;
                         let proof: Certificate = minicbor::decode(bytes)?;
                         news.foundings.insert(proof.id(), proof);
@@ -128,24 +137,27 @@ fn news(told: &Raw<'_>, record: &FoundingRecord, most: usize) -> Result<Knowledg
                 }
             }
             1 => {
-                let is_lost = |from, report: &Report| from == record.node_id() && record.has_lost(report);
+                let is_lost =
+                    |from, report: &Report| from == record.node_id() && record.is_behind_own_report(report);
                 let wanted =
                     |from, report: &Report| known.wants_report(from, report.number) || is_lost(from, report);
-                let mut reports = statements(list, &mut left, wanted)?;
+                let mut reports = verify_statements(list, &mut left, wanted)?;
                 if left == 0 && reserved > 0 {
                     // The rollback guard relies on a response including this node's own report.
-                    reports.extend(statements(list, &mut reserved, is_lost)?);
+                    reports.extend(verify_statements(list, &mut reserved, is_lost)?);
                 }
                 news.reports = reports.into_iter().map(|report| (report.signer(), report)).collect();
             }
             2 => {
                 let wanted = |from, _: &Retirement| known.wants_retirement(from);
-                let retired = statements(list, &mut left, wanted)?;
+                let retired = verify_statements(list, &mut left, wanted)?;
                 news.retired = retired.into_iter().map(|retired| (retired.signer(), retired)).collect();
             }
-            3 if record.words == Words::Everywhere => {
-                let words = statements(list, &mut left, |_, word: &Word| known.wants_word(word.id()))?;
-                news.words = words.into_iter().map(|word| (word.id(), word)).collect();
+            3 if record.words == DirectiveScope::Everywhere => {
+                let directives = verify_statements(list, &mut left, |_, directive: &Directive| {
+                    known.wants_directive(directive.id())
+                })?;
+                news.words = directives.into_iter().map(|directive| (directive.id(), directive)).collect();
             }
             _ => {}
         }
@@ -155,15 +167,15 @@ fn news(told: &Raw<'_>, record: &FoundingRecord, most: usize) -> Result<Knowledg
 
 /// Verifies and returns the signed statements in `list` whose unverified content passes `wanted`. Each one uses up one
 /// unit of the budget `left`; the rest are skipped.
-fn statements<T: Statement>(
+fn verify_statements<T: Statement>(
     list: &[u8],
     left: &mut usize,
     wanted: impl Fn(NodeId, &T) -> bool,
 ) -> Result<Vec<Signed<T>>, Error> {
     let mut verified = Vec::new();
     for statement in Decoder::new(list).array_iter()? {
-        let Raw(bytes) = statement?;
-        let (from, content) = signing::claimed(bytes)?;
+        let RawCborItem(bytes) = statement?;
+        let (from, content) = signing::decode_unverified(bytes)?;
         if *left > 0 && wanted(from, &content) {
             *left -= 1;
             verified.push(minicbor::decode(bytes)?);
@@ -179,127 +191,169 @@ mod tests {
     use super::*;
     use crate::bootstrap::{
         ballot::Ballot,
-        fixture::{acceptance, founder, id, key, name, proven, signed},
-        record::Accepted,
-        speaker::Speaker,
-        terms::Terms,
-        word::Said,
+        fixture::{acceptance, certify, founder, id, key, name, signed},
+        record::AcceptedProposal,
+        speaker::Author,
+        terms::FounderExpectation,
+        word::DirectiveAction,
     };
 
-    fn record() -> FoundingRecord {
-        FoundingRecord::blank(key(0)).under(&name(), Words::Everywhere)
+    fn record() -> BootstrapRecord {
+        BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere)
     }
 
-    fn founding(round: u64) -> Founding {
-        Founding::new(&name(), Ballot { round, node: id(1) }, vec![founder(1)], None)
+    fn founding(round: u64) -> InitialConfig {
+        InitialConfig::new(&name(), Ballot { round, node: id(1) }, vec![founder(1)], None)
     }
 
     /// Returns replicated state with one entry of each kind, plus a second report.
-    fn some() -> Knowledge {
-        let founding = founding(1);
-        let by = Speaker::default();
-        let word =
-            Word { said: Said::GoneId(id(9)), node: id(3), number: 1, seen: [].into(), by: by.clone() };
+    fn sample_state() -> ReplicatedState {
+        let initial_config = founding(1);
+        let by = Author::default();
+        let directive = Directive {
+            said: DirectiveAction::GoneId(id(9)),
+            node: id(3),
+            number: 1,
+            seen: [].into(),
+            by: by.clone(),
+        };
         let report = |number| Report { number, ..Report::default() };
-        Knowledge {
-            foundings: [(founding.id(), proven(&founding))].into(),
+        ReplicatedState {
+            foundings: [(initial_config.id(), certify(&initial_config))].into(),
             reports: [1, 2].map(|by| (id(by), signed(by, report(7)))).into(),
             retired: [(id(4), signed(4, Retirement { id: id(4), by }))].into(),
-            words: [(word.id(), signed(3, word))].into(),
+            words: [(directive.id(), signed(3, directive))].into(),
         }
     }
 
-    fn opened(body: Body, record: &FoundingRecord, can_ask: bool) -> Knowledge {
+    fn decode_state(body: Body, record: &BootstrapRecord, can_ask: bool) -> ReplicatedState {
         let bytes = minicbor::to_vec(Message { cluster_name: name(), body }).unwrap();
-        let message = Message::open(&bytes, record, can_ask, |number| number == 5).unwrap();
+        let message = Message::decode_and_verify(&bytes, record, can_ask, |number| number == 5).unwrap();
         assert_eq!(message.cluster_name, name());
-        if let Body::Answer(answer) = message.body {
-            return answer.knowledge;
+        if let Body::Answer(response) = message.body {
+            return response.knowledge;
         }
         let Body::Known(known) = message.body else { panic!("{message:?}") };
         *known
     }
 
-    fn answer(number: u64, knowledge: Knowledge) -> Body {
-        Body::Answer(Box::new(Answer { number, knowledge }))
+    fn state_response(number: u64, state: ReplicatedState) -> Body {
+        Body::Answer(Box::new(ReplicatedStateResponse { number, knowledge: state }))
     }
 
     #[test]
-    fn an_answer_is_read_whole_and_what_is_known_is_no_news() {
+    fn decodes_only_new_entries_of_requested_state() {
         let mut record = record();
-        assert_eq!(opened(answer(5, some()), &record, true), some());
-        assert_eq!(opened(answer(6, some()), &record, true), Knowledge::default(), "nobody has asked that");
-        let said = Body::known(&some());
-        assert_ne!(opened(said.clone(), &record, true), Knowledge::default());
-        assert_eq!(opened(said, &record, false), Knowledge::default(), "it cannot be asked");
-        record.knowledge = some();
-        assert_eq!(opened(answer(5, some()), &record, true), Knowledge::default());
-        let mut later = some();
+        assert_eq!(decode_state(state_response(5, sample_state()), &record, true), sample_state());
+        assert_eq!(
+            decode_state(state_response(6, sample_state()), &record, true),
+            ReplicatedState::default(),
+            "nobody has asked that"
+        );
+        let said = Body::state_push(&sample_state());
+        assert_ne!(decode_state(said.clone(), &record, true), ReplicatedState::default());
+        assert_eq!(decode_state(said, &record, false), ReplicatedState::default(), "it cannot be asked");
+        record.knowledge = sample_state();
+        assert_eq!(
+            decode_state(state_response(5, sample_state()), &record, true),
+            ReplicatedState::default()
+        );
+        let mut later = sample_state();
         later.reports.insert(id(2), signed(2, Report { number: 8, ..Report::default() }));
-        assert_eq!(opened(answer(5, later), &record, true).reports.into_keys().collect::<Vec<_>>(), [id(2)]);
-        record.knowledge = Knowledge::default();
-        record.words = Words::Here;
-        assert_eq!(opened(answer(5, some()), &record, true), Knowledge { words: [].into(), ..some() });
+        assert_eq!(
+            decode_state(state_response(5, later), &record, true).reports.into_keys().collect::<Vec<_>>(),
+            [id(2)]
+        );
+        record.knowledge = ReplicatedState::default();
+        record.words = DirectiveScope::Here;
+        assert_eq!(
+            decode_state(state_response(5, sample_state()), &record, true),
+            ReplicatedState { words: [].into(), ..sample_state() }
+        );
     }
 
     /// A message without replicated state is decoded unchanged, and malformed bytes are rejected.
     #[test]
-    fn a_question_is_read_as_it_was_written() {
+    fn state_request_round_trips_and_malformed_bytes_are_rejected() {
         let message = Message { cluster_name: name(), body: Body::Ask(7) };
         let bytes = minicbor::to_vec(&message).unwrap();
-        assert_eq!(Message::open(&bytes, &record(), true, |_| true).unwrap(), message);
+        assert_eq!(Message::decode_and_verify(&bytes, &record(), true, |_| true).unwrap(), message);
         for bytes in [&bytes[..bytes.len() - 1], &[0xa0], &[]] {
-            assert!(Message::open(bytes, &record(), true, |_| true).is_err());
+            assert!(Message::decode_and_verify(bytes, &record(), true, |_| true).is_err());
         }
     }
 
     #[test]
-    fn as_many_signatures_are_verified_as_a_turn_bears() {
+    fn limits_signatures_verified_per_message() {
         let report = |by: usize| (id(by), signed(by, Report { number: 1, ..Report::default() }));
-        let many = Knowledge { reports: (0..200).map(report).collect(), ..Knowledge::default() };
+        let many = ReplicatedState { reports: (0..200).map(report).collect(), ..ReplicatedState::default() };
         let record = record();
-        assert_eq!(opened(Body::known(&many), &record, true).reports.len(), UNASKED);
-        assert_eq!(opened(answer(5, many), &record, true).reports.len(), ASKED);
-        let founding = founding(1);
-        let terms = Terms::Count(NonZeroU16::MIN);
-        let accepted = (0..=2 * MOST_FOUNDERS).map(|by| acceptance(by, founding.ballot(), &terms, &founding));
-        let proof = Certificate::new(founding.clone(), accepted).unwrap();
-        let foundings = [(founding.id(), proof)].into();
-        let told = opened(answer(5, Knowledge { foundings, ..Knowledge::default() }), &record, true);
-        assert_eq!(told, Knowledge::default(), "no proof needs so many");
-        let accepted = (0..2 * MOST_FOUNDERS).map(|by| acceptance(by, founding.ballot(), &terms, &founding));
-        let proof = Certificate::new(founding.clone(), accepted).unwrap();
-        let foundings = [(founding.id(), proof)].into();
-        let told = opened(answer(5, Knowledge { foundings, ..Knowledge::default() }), &record, true);
+        assert_eq!(decode_state(Body::state_push(&many), &record, true).reports.len(), MAX_VERIFIED_PER_PUSH);
+        assert_eq!(
+            decode_state(state_response(5, many), &record, true).reports.len(),
+            MAX_VERIFIED_PER_RESPONSE
+        );
+        let initial_config = founding(1);
+        let expectation = FounderExpectation::Count(NonZeroU16::MIN);
+        let accepted = (0..=2 * MOST_FOUNDERS)
+            .map(|by| acceptance(by, initial_config.ballot(), &expectation, &initial_config));
+        let proof = Certificate::new(initial_config.clone(), accepted).unwrap();
+        let certificates = [(initial_config.id(), proof)].into();
+        let told = decode_state(
+            state_response(5, ReplicatedState { foundings: certificates, ..ReplicatedState::default() }),
+            &record,
+            true,
+        );
+        assert_eq!(told, ReplicatedState::default(), "no proof needs so many");
+        let accepted = (0..2 * MOST_FOUNDERS)
+            .map(|by| acceptance(by, initial_config.ballot(), &expectation, &initial_config));
+        let proof = Certificate::new(initial_config.clone(), accepted).unwrap();
+        let certificates = [(initial_config.id(), proof)].into();
+        let told = decode_state(
+            state_response(5, ReplicatedState { foundings: certificates, ..ReplicatedState::default() }),
+            &record,
+            true,
+        );
         assert_eq!(told.foundings.len(), 1);
-        let foundings =
-            (1..=9).map(self::founding).map(|founding| (founding.id(), proven(&founding))).collect();
-        let many = Knowledge { foundings, ..Knowledge::default() };
-        assert_eq!(opened(Body::known(&many), &record, true).foundings.len(), UNASKED);
+        let certificates = (1..=9)
+            .map(self::founding)
+            .map(|initial_config| (initial_config.id(), certify(&initial_config)))
+            .collect();
+        let many = ReplicatedState { foundings: certificates, ..ReplicatedState::default() };
+        assert_eq!(
+            decode_state(Body::state_push(&many), &record, true).foundings.len(),
+            MAX_VERIFIED_PER_PUSH
+        );
     }
 
     /// An attacker cannot force signature verification by reordering the fields of an unsolicited response.
     #[test]
-    fn an_answer_is_weighed_however_it_is_written() {
+    fn unsolicited_response_is_skipped_regardless_of_field_order() {
         let mut bytes = Vec::new();
         let mut e = minicbor::Encoder::new(&mut bytes);
         e.map(2).unwrap().u8(0).unwrap().str("test").unwrap().u8(1).unwrap();
         e.array(2).unwrap().u8(12).unwrap().array(1).unwrap().map(2).unwrap();
-        e.u8(1).unwrap().encode(some()).unwrap().u8(0).unwrap().u8(6).unwrap();
-        let Message { body, .. } = Message::open(&bytes, &record(), true, |number| number == 5).unwrap();
+        e.u8(1).unwrap().encode(sample_state()).unwrap().u8(0).unwrap().u8(6).unwrap();
+        let Message { body, .. } =
+            Message::decode_and_verify(&bytes, &record(), true, |number| number == 5).unwrap();
         assert_eq!(body, Body::Known(Box::default()), "nobody has asked that");
     }
 
     #[test]
-    fn there_is_always_room_for_the_founding_that_this_node_has_accepted() {
+    fn own_accepted_config_is_exempt_from_size_limit() {
         let mut record = record();
-        record.knowledge.foundings =
-            (2..18).map(founding).map(|founding| (founding.id(), proven(&founding))).collect();
-        let (ballot, terms) = (founding(1).ballot(), Terms::Count(NonZeroU16::MIN));
-        assert_eq!(opened(answer(5, some()), &record, true).foundings.len(), 0);
-        record.accepted = Some(Accepted { ballot, terms, founding: founding(1) });
-        let told = opened(answer(5, some()), &record, true);
-        assert_eq!(record.missed(&told, &name()).map(|proof| proof.id()), Some(founding(1).id()));
-        assert!(record.missed(&told, &"other".parse().unwrap()).is_none());
+        record.knowledge.foundings = (2..18)
+            .map(founding)
+            .map(|initial_config| (initial_config.id(), certify(&initial_config)))
+            .collect();
+        let (ballot, expectation) = (founding(1).ballot(), FounderExpectation::Count(NonZeroU16::MIN));
+        assert_eq!(decode_state(state_response(5, sample_state()), &record, true).foundings.len(), 0);
+        record.accepted = Some(AcceptedProposal { ballot, terms: expectation, founding: founding(1) });
+        let told = decode_state(state_response(5, sample_state()), &record, true);
+        assert_eq!(
+            record.missing_certificate(&told, &name()).map(|proof| proof.id()),
+            Some(founding(1).id())
+        );
+        assert!(record.missing_certificate(&told, &"other".parse().unwrap()).is_none());
     }
 }

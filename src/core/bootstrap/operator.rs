@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use super::{
     ballot::Ballot,
     certificate::{Acceptance, Certificate},
-    consent::Consent,
-    founding::{ClusterId, Founder, Founding, Override},
-    knowledge::{MAX_FOUNDINGS, Words},
+    consent::OverrideReply,
+    founding::{ClusterId, Founder, InitialConfig, Override},
+    knowledge::{DirectiveScope, MAX_INITIAL_CONFIGS},
     offer,
-    record::FoundingRecord,
-    speaker::Speaker,
-    terms::Terms,
-    word::Gone,
+    record::BootstrapRecord,
+    speaker::Author,
+    terms::FounderExpectation,
+    word::GoneTarget,
 };
 use crate::node::{ClusterName, NodeId};
 
@@ -73,13 +73,13 @@ pub enum ResolveRefused {
 pub enum VouchRefused {
     /// The node is alive.
     #[error("{0} is alive, so it cannot be declared gone: stop it first, and then retry")]
-    Alive(Gone),
+    Alive(GoneTarget),
     /// The node or address does not count towards the server limit.
     #[error(
         "{0} is not a server or seed that counts towards bootstrap here: `chronik-agent bootstrap` lists those \
         that do"
     )]
-    NotCounted(Gone),
+    NotCounted(GoneTarget),
 }
 
 /// The operator's choice to allow or forbid losing the data of an established cluster.
@@ -98,50 +98,59 @@ pub struct ResetRefused(pub ClusterId);
 
 /// The local server's current state, which a founder checks before accepting an override.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct ServerSeen {
+pub(super) struct LocalServerDataState {
     /// True if the server has data or has been started.
     pub(super) holds_data: bool,
     /// True if the server is confirmed to have no data and is waiting to start.
-    pub(super) is_seen_blank: bool,
+    pub(super) is_empty_and_waiting: bool,
 }
 
 /// Returns this node's reply to an override that names it as a founder. Without a gossip key an attacker could have
 /// sent the override, so it is refused unless it was issued at this agent.
-pub(super) fn consider(record: &FoundingRecord, founding: &Founding, server: ServerSeen) -> Consent {
-    let is_said_here = founding.ballot().node == record.node_id();
-    if is_said_here || record.words == Words::Everywhere {
-        judge(record, founding, server)
+pub(super) fn reply_to_override(
+    record: &BootstrapRecord,
+    initial_config: &InitialConfig,
+    server: LocalServerDataState,
+) -> OverrideReply {
+    let is_said_here = initial_config.ballot().node == record.node_id();
+    if is_said_here || record.words == DirectiveScope::Everywhere {
+        evaluate_trusted_override(record, initial_config, server)
     } else {
-        Consent::Unsaid
+        OverrideReply::Unsaid
     }
 }
 
 /// Returns this node's reply to an override, assuming that it came from a real operator.
-fn judge(record: &FoundingRecord, founding: &Founding, server: ServerSeen) -> Consent {
-    let Some(operator) = founding.operator() else { return Consent::Accepted };
+fn evaluate_trusted_override(
+    record: &BootstrapRecord,
+    initial_config: &InitialConfig,
+    server: LocalServerDataState,
+) -> OverrideReply {
+    let Some(operator) = initial_config.operator() else { return OverrideReply::Accepted };
     if record.doubt.is_some() {
-        return Consent::Doubted;
+        return OverrideReply::Doubted;
     }
-    let standing = record.standing();
-    let accepted = offer::accepted(&record.knowledge, record.node_id(), &standing.spoken);
-    let known = standing.clusters.keys().copied().chain(accepted.into_iter().map(Founding::id));
+    let active = record.active_clusters();
+    let accepted = offer::accepted_overrides(&record.knowledge, record.node_id(), &active.directives);
+    let known = active.clusters.keys().copied().chain(accepted.into_iter().map(InitialConfig::id));
     let unnamed: BTreeSet<ClusterId> =
-        known.filter(|id| *id != founding.id() && !operator.overrides.contains(id)).collect();
+        known.filter(|id| *id != initial_config.id() && !operator.overrides.contains(id)).collect();
     if !unnamed.is_empty() {
-        return Consent::Unnamed(unnamed);
+        return OverrideReply::Unnamed(unnamed);
     }
     if operator.forced {
-        return Consent::Accepted;
+        return OverrideReply::Accepted;
     }
     let is_established =
-        |id: &&ClusterId| standing.cluster(**id, &|_| true).is_some_and(|cluster| cluster.established);
-    if let Some(id) = standing.clusters.keys().find(is_established) {
-        return Consent::Established(*id);
+        |id: &&ClusterId| active.cluster(**id, &|_| true).is_some_and(|cluster| cluster.established);
+    if let Some(id) = active.clusters.keys().find(is_established) {
+        return OverrideReply::Established(*id);
     }
-    let noted = record.notes.as_ref().filter(|notes| standing.clusters.contains_key(&notes.cluster_id));
+    let noted = record.notes.as_ref().filter(|history| active.clusters.contains_key(&history.cluster_id));
     // A server that was told to initialise may be about to start, unless it shows that it is still waiting.
-    let has_begun = noted.is_some_and(|notes| notes.begun || notes.is_own() && !server.is_seen_blank);
-    if has_begun || server.holds_data { Consent::Begun } else { Consent::Accepted }
+    let has_begun = noted
+        .is_some_and(|history| history.begun || history.may_have_started() && !server.is_empty_and_waiting);
+    if has_begun || server.holds_data { OverrideReply::Begun } else { OverrideReply::Accepted }
 }
 
 /// Builds an override with exactly these founders, signed by this node. Its cluster id covers the list of clusters that
@@ -151,26 +160,26 @@ fn judge(record: &FoundingRecord, founding: &Founding, server: ServerSeen) -> Co
 /// # Errors
 /// Fails if a founder is unknown, a cluster is established, or the local server is a named founder and has been
 /// started.
-pub(super) fn overriding(
-    record: &FoundingRecord,
+pub(super) fn build_override(
+    record: &BootstrapRecord,
     founders: &BTreeSet<NodeId>,
     known: &[&Founder],
     seen: u64,
     loss: DataLoss,
-    by: Speaker,
-    server: ServerSeen,
+    by: Author,
+    server: LocalServerDataState,
 ) -> Result<Certificate, OverrideRefused> {
     let cluster_name = record.cluster_name.as_ref().ok_or(OverrideRefused::Fault)?;
     if founders.is_empty() {
         return Err(OverrideRefused::Nobody);
     }
-    if record.knowledge.foundings.len() >= MAX_FOUNDINGS {
+    if record.knowledge.foundings.len() >= MAX_INITIAL_CONFIGS {
         return Err(OverrideRefused::TooMany);
     }
-    let standing = record.standing();
-    let foundings = || record.knowledge.foundings.values();
+    let active = record.active_clusters();
+    let certificates = || record.knowledge.foundings.values();
     let overrides: BTreeSet<ClusterId> =
-        standing.clusters.keys().copied().chain(foundings().map(|founding| founding.id())).collect();
+        active.clusters.keys().copied().chain(certificates().map(|founding| founding.id())).collect();
     let entry = |id: &NodeId| {
         let entry = known.iter().find(|founder| founder.id == *id);
         entry.map(|founder| (*founder).clone()).ok_or(OverrideRefused::Unknown(*id))
@@ -183,27 +192,29 @@ pub(super) fn overriding(
             other.founders() == entries && other.operator().is_some_and(|operator| operator.forced == forced);
         is_alike
             && !offer::has_accepted(&record.knowledge, other, record.node_id())
-            && judge(record, other, server) == Consent::Accepted
+            && evaluate_trusted_override(record, other, server) == OverrideReply::Accepted
     };
-    let said = foundings().filter(|_| founders.contains(&record.node_id())).filter(is_said_elsewhere);
+    let said = certificates().filter(|_| founders.contains(&record.node_id())).filter(is_said_elsewhere);
     if let Some(said) = said.max_by_key(|founding| founding.ballot()) {
         return Ok(said.clone());
     }
     let promised = record.promised.map(|promised| promised.round);
-    let recorded = promised.max(foundings().map(|founding| founding.ballot().round).max()).unwrap_or(0);
+    let recorded = promised.max(certificates().map(|founding| founding.ballot().round).max()).unwrap_or(0);
     let ballot = Ballot { round: recorded.max(seen).saturating_add(1), node: record.node_id() };
     let operator = Override { overrides, forced, by };
-    let founding = Founding::new(cluster_name, ballot, entries, Some(operator));
-    match consider(record, &founding, server) {
-        Consent::Established(id) => Err(OverrideRefused::Established(id)),
-        Consent::Begun if founders.contains(&record.node_id()) => {
-            let begun = record.notes.as_ref().map(|notes| notes.cluster_id);
-            Err(OverrideRefused::Begun(begun.unwrap_or(founding.id())))
+    let initial_config = InitialConfig::new(cluster_name, ballot, entries, Some(operator));
+    match reply_to_override(record, &initial_config, server) {
+        OverrideReply::Established(id) => Err(OverrideRefused::Established(id)),
+        OverrideReply::Begun if founders.contains(&record.node_id()) => {
+            let begun = record.notes.as_ref().map(|history| history.cluster_id);
+            Err(OverrideRefused::Begun(begun.unwrap_or(initial_config.id())))
         }
-        Consent::Doubted if founders.contains(&record.node_id()) => Err(OverrideRefused::Doubted),
-        Consent::Begun | Consent::Accepted | Consent::Doubted | Consent::Unsaid | Consent::Unnamed(_) => {
-            proven(record, cluster_name, founding)
-        }
+        OverrideReply::Doubted if founders.contains(&record.node_id()) => Err(OverrideRefused::Doubted),
+        OverrideReply::Begun
+        | OverrideReply::Accepted
+        | OverrideReply::Doubted
+        | OverrideReply::Unsaid
+        | OverrideReply::Unnamed(_) => certify_override(record, cluster_name, initial_config),
     }
 }
 
@@ -211,13 +222,14 @@ pub(super) fn overriding(
 ///
 /// # Errors
 /// Fails if the override names no founder.
-fn proven(
-    record: &FoundingRecord,
+fn certify_override(
+    record: &BootstrapRecord,
     name: &ClusterName,
-    founding: Founding,
+    initial_config: InitialConfig,
 ) -> Result<Certificate, OverrideRefused> {
-    let ids: BTreeSet<NodeId> = founding.ids().collect();
-    let terms = Terms::Named(ids.try_into().map_err(|_| OverrideRefused::Nobody)?);
-    let acceptance = Acceptance::sign(&record.key, name, founding.ballot(), &terms, &founding);
-    Certificate::new(founding, [acceptance]).map_err(|_| OverrideRefused::Nobody)
+    let ids: BTreeSet<NodeId> = initial_config.ids().collect();
+    let expectation = FounderExpectation::Named(ids.try_into().map_err(|_| OverrideRefused::Nobody)?);
+    let acceptance =
+        Acceptance::sign(&record.key, name, initial_config.ballot(), &expectation, &initial_config);
+    Certificate::new(initial_config, [acceptance]).map_err(|_| OverrideRefused::Nobody)
 }

@@ -4,32 +4,32 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::{
     message::{Body, Message, Outgoing},
-    record::FoundingRecord,
+    record::BootstrapRecord,
 };
 use crate::node::{ClusterName, NodeId};
 
 /// Maximum number of messages held back, so that they do not pile up during a long disk failure. The oldest are
 /// dropped, which is equivalent to packet loss.
-const HELD_MAX: usize = 1_024;
+const MAX_HELD_MESSAGES: usize = 1_024;
 
 /// A record that must be written to disk. It also serves as a single-use token for confirming the write.
 #[derive(Debug)]
 #[must_use = "messages are held back until this is saved and handed to `saved`"]
-pub struct Unsaved {
+pub struct UnsavedRecord {
     version: u64,
-    record: Arc<FoundingRecord>,
+    record: Arc<BootstrapRecord>,
 }
 
-impl Unsaved {
+impl UnsavedRecord {
     /// Returns the record to write.
-    pub fn record(&self) -> &FoundingRecord {
+    pub fn record(&self) -> &BootstrapRecord {
         &self.record
     }
 }
 
 /// A message that is waiting for a version of the record to be saved.
 #[derive(Debug)]
-struct Held {
+struct HeldBootstrapMessage {
     version: u64,
     outgoing: Outgoing,
 }
@@ -42,27 +42,27 @@ struct Held {
 pub(super) struct Outbox {
     cluster_name: ClusterName,
     /// Messages produced by the current input, during which the record may still change.
-    fresh: Vec<Outgoing>,
-    held: VecDeque<Held>,
+    uncommitted: Vec<Outgoing>,
+    held: VecDeque<HeldBootstrapMessage>,
     /// The record as last handed out for saving, or as loaded at startup.
-    offered: Arc<FoundingRecord>,
-    offered_version: u64,
+    submitted: Arc<BootstrapRecord>,
+    submitted_version: u64,
     /// True if the record has changed at any point since `offered` was handed out.
     has_changed: bool,
-    saved: Arc<FoundingRecord>,
+    saved: Arc<BootstrapRecord>,
     saved_version: u64,
 }
 
 impl Outbox {
     /// Creates an empty outbox for a record that is already on disk.
-    pub(super) fn new(cluster_name: ClusterName, record: FoundingRecord) -> Self {
+    pub(super) fn new(cluster_name: ClusterName, record: BootstrapRecord) -> Self {
         let record = Arc::new(record);
         Self {
             cluster_name,
-            fresh: Vec::new(),
+            uncommitted: Vec::new(),
             held: VecDeque::new(),
-            offered: Arc::clone(&record),
-            offered_version: 0,
+            submitted: Arc::clone(&record),
+            submitted_version: 0,
             has_changed: false,
             saved: record,
             saved_version: 0,
@@ -72,7 +72,7 @@ impl Outbox {
     /// Queues a message produced by the current input.
     pub(super) fn push(&mut self, to: NodeId, body: Body) {
         let message = Message { cluster_name: self.cluster_name.clone(), body };
-        self.fresh.push(Outgoing { to, message });
+        self.uncommitted.push(Outgoing { to, message });
     }
 
     pub(super) fn push_to_all(&mut self, all: Vec<NodeId>, body: &Body) {
@@ -80,30 +80,31 @@ impl Outbox {
     }
 
     /// Finishes the current input. Its messages are held until this version of `record` is saved.
-    pub(super) fn commit(&mut self, record: &FoundingRecord) {
-        self.has_changed |= *record != *self.offered;
-        let version = self.offered_version + u64::from(self.has_changed);
-        self.held.extend(self.fresh.drain(..).map(|outgoing| Held { version, outgoing }));
-        self.held.drain(..self.held.len().saturating_sub(HELD_MAX));
+    pub(super) fn commit(&mut self, record: &BootstrapRecord) {
+        self.has_changed |= *record != *self.submitted;
+        let version = self.submitted_version + u64::from(self.has_changed);
+        self.held
+            .extend(self.uncommitted.drain(..).map(|outgoing| HeldBootstrapMessage { version, outgoing }));
+        self.held.drain(..self.held.len().saturating_sub(MAX_HELD_MESSAGES));
     }
 
     /// Returns the next version to save, if the committed `record` has changed.
-    pub(super) fn poll_save(&mut self, record: &FoundingRecord) -> Option<Unsaved> {
+    pub(super) fn poll_save(&mut self, record: &BootstrapRecord) -> Option<UnsavedRecord> {
         if !std::mem::take(&mut self.has_changed) {
             return None;
         }
-        self.offered_version += 1;
-        self.offered = Arc::new(record.clone());
+        self.submitted_version += 1;
+        self.submitted = Arc::new(record.clone());
         Some(self.repeat_save())
     }
 
     /// Returns the version that was last handed out for saving again.
-    pub(super) fn repeat_save(&self) -> Unsaved {
-        Unsaved { version: self.offered_version, record: Arc::clone(&self.offered) }
+    pub(super) fn repeat_save(&self) -> UnsavedRecord {
+        UnsavedRecord { version: self.submitted_version, record: Arc::clone(&self.submitted) }
     }
 
     /// Records that a version has been written to disk.
-    pub(super) fn saved(&mut self, unsaved: Unsaved) {
+    pub(super) fn saved(&mut self, unsaved: UnsavedRecord) {
         if unsaved.version > self.saved_version {
             self.saved_version = unsaved.version;
             self.saved = unsaved.record;
@@ -119,7 +120,7 @@ impl Outbox {
     }
 
     /// Returns the latest saved record.
-    pub(super) fn record(&self) -> &FoundingRecord {
+    pub(super) fn record(&self) -> &BootstrapRecord {
         &self.saved
     }
 }
@@ -132,9 +133,9 @@ mod tests {
     };
 
     #[test]
-    fn a_message_about_a_record_that_changed_back_is_free_after_one_more_save() {
-        let blank = FoundingRecord::blank(key(0));
-        let changed = FoundingRecord { cluster_name: Some(name()), ..blank.clone() };
+    fn message_is_released_after_one_save_if_record_changed_back() {
+        let blank = BootstrapRecord::blank(key(0));
+        let changed = BootstrapRecord { cluster_name: Some(name()), ..blank.clone() };
         let mut outbox = Outbox::new(name(), blank.clone());
         outbox.push(id(1), Body::Ask(7));
         outbox.commit(&changed);

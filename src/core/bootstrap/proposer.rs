@@ -7,170 +7,173 @@ use std::{
 };
 
 use super::{
-    agreement::Agreement,
-    campaign::{Campaign, Promises},
+    agreement::PaxosInstance,
+    campaign::{PaxosRound, Promises},
     founding::Founder,
-    listing::Listing,
+    listing::DisplayList,
     message::Body,
     outbox::Outbox,
-    pace::Pace,
-    readiness::Readiness,
+    pace::BootstrapTimers,
+    readiness::BallotPreconditions,
     reason::Reason,
-    sightings::{Contact, Sighting},
-    situation::Situation,
-    terms::Terms,
+    sightings::{Contact, PeerViewEntry},
+    situation::DecisionInputs,
+    terms::FounderExpectation,
 };
 use crate::node::NodeId;
 
 /// The state that the proposer borrows to advance a ballot during one input.
 pub(super) struct Proposer<'a> {
-    pub(super) situation: &'a Situation,
-    pub(super) agreement: &'a mut Agreement,
-    pub(super) pace: &'a mut Pace,
+    pub(super) inputs: &'a DecisionInputs,
+    pub(super) paxos: &'a mut PaxosInstance,
+    pub(super) timers: &'a mut BootstrapTimers,
     pub(super) outbox: &'a mut Outbox,
     pub(super) now: Instant,
 }
 
 impl Proposer<'_> {
     /// Starts or advances a ballot. Returns the reasons why no initial configuration has been chosen yet.
-    pub(super) fn drive(mut self, readiness: Readiness) -> Vec<Reason> {
+    pub(super) fn drive(mut self, readiness: BallotPreconditions) -> Vec<Reason> {
         let mut reasons = readiness.reasons;
-        self.note_absent();
+        self.track_absent_founders();
         let mismatch =
             |reason: &Reason| matches!(reason, Reason::ExpectMismatch { .. } | Reason::FoundersDiffer { .. });
-        let takes_part = self.situation.participation().terms.is_ok();
-        if self.agreement.campaign().is_some() && (!takes_part || reasons.iter().any(mismatch)) {
-            self.agreement.abandon();
-            self.pace.fail(self.now);
+        let takes_part = self.inputs.participation().terms.is_ok();
+        if self.paxos.round().is_some() && (!takes_part || reasons.iter().any(mismatch)) {
+            self.paxos.abandon_round();
+            self.timers.on_ballot_failed(self.now);
         }
-        if self.agreement.campaign().is_none() {
+        if self.paxos.round().is_none() {
             if !reasons.is_empty() {
-                self.pace.unsettle();
-                self.pace.wake_at(readiness.wake);
+                self.timers.reset_settle_timer();
+                self.timers.wake_at(readiness.next_deadline);
                 return reasons;
             }
-            let settled = self.pace.settles_at(&readiness.eligible, self.now);
+            let settled = self.timers.settles_at(&readiness.eligible, self.now);
             if self.now < settled {
-                self.pace.wake_at(settled);
+                self.timers.wake_at(settled);
                 return vec![Reason::Settling];
             }
-            let attempt = self.pace.next_attempt(self.now);
+            let attempt = self.timers.next_attempt(self.now);
             if attempt <= self.now {
                 self.start();
             } else {
-                self.pace.wake_at(attempt);
+                self.timers.wake_at(attempt);
             }
         }
         self.advance();
-        let missing = self.agreement.campaign().map(|campaign| self.unanswered(campaign)).unwrap_or_default();
-        reasons.push(match self.agreement.record().promised {
+        let missing = self.paxos.round().map(|round| self.pending_acceptors(round)).unwrap_or_default();
+        reasons.push(match self.paxos.record().promised {
             None => Reason::AboutToAgree,
             Some(ballot) if missing.is_empty() => Reason::Agreeing { ballot },
-            Some(ballot) => Reason::Unanswered { ballot, missing: Listing(missing.into_iter().collect()) },
+            Some(ballot) => {
+                Reason::Unanswered { ballot, missing: DisplayList(missing.into_iter().collect()) }
+            }
         });
         reasons
     }
 
     /// Starts the timeout for each founder in the accepted configuration that is not in direct contact.
-    fn note_absent(&mut self) {
+    fn track_absent_founders(&mut self) {
         let listed =
-            self.agreement.record().accepted_now().into_iter().flat_map(|accepted| accepted.founding.ids());
-        let known = &self.situation.sightings().nodes;
+            self.paxos.record().binding_accept().into_iter().flat_map(|accepted| accepted.founding.ids());
+        let known = &self.inputs.peer_view().nodes;
         let here = |id: &NodeId| known.get(id).is_some_and(|node| node.contact == Contact::Direct);
-        let me = self.agreement.me();
+        let me = self.paxos.me();
         let absent = listed.filter(|id| *id != me && !here(id)).collect();
-        self.pace.note_absent(&absent, self.now);
+        self.timers.set_absent_founders(&absent, self.now);
     }
 
     fn start(&mut self) {
-        let part = self.situation.participation();
-        if let Some(ballot) = self.agreement.begin(self.pace.highest_round(), &part) {
-            self.pace.start(ballot.round, self.now);
+        let part = self.inputs.participation();
+        if let Some(ballot) = self.paxos.start_round(self.timers.highest_round(), &part) {
+            self.timers.on_ballot_started(ballot.round, self.now);
         }
     }
 
     /// Advances the current ballot as far as the responses received so far allow.
     fn advance(&mut self) {
         self.try_propose();
-        if self.is_patience_over() {
-            self.agreement.relax(&self.situation.participation());
-            self.pace.ask_at_once();
+        if self.has_founder_timed_out() {
+            self.paxos.relax(&self.inputs.participation());
+            self.timers.reset_resend_timer();
             self.try_propose();
         }
-        if let Some(knowledge) = self.agreement.conclude(&self.situation.participation()) {
-            self.outbox.push_to_all(self.situation.others(), &Body::known(knowledge));
+        if let Some(state) = self.paxos.conclude(&self.inputs.participation()) {
+            self.outbox.push_to_all(self.inputs.peer_ids(), &Body::state_push(state));
             return;
         }
-        self.ask_again();
+        self.send_pending_requests();
     }
 
     /// Enters phase 2 once a quorum has promised and the other servers have either responded or timed out.
     fn try_propose(&mut self) {
-        let (Some(terms), Some(campaign)) = (&self.situation.config().terms, self.agreement.campaign())
-        else {
+        let (Some(expectation), Some(round)) = (&self.inputs.config().terms, self.paxos.round()) else {
             return;
         };
-        if !campaign.can_propose(terms) {
+        if !round.can_propose(expectation) {
             return;
         }
-        let all_answered = self.unanswered(campaign).is_empty();
-        let until = self.pace.gather_until(self.now);
+        let all_answered = self.pending_acceptors(round).is_empty();
+        let until = self.timers.gather_until(self.now);
         if !all_answered && self.now < until {
-            self.pace.wake_at(until);
+            self.timers.wake_at(until);
             return;
         }
-        let known = &self.situation.sightings().nodes;
-        let part = self.situation.participation();
-        if self.agreement.propose(&part, |promises| choose(terms, promises, known)) {
-            self.pace.ask_at_once();
+        let known = &self.inputs.peer_view().nodes;
+        let part = self.inputs.participation();
+        if self.paxos.propose(&part, |promises| choose_founders(expectation, promises, known)) {
+            self.timers.reset_resend_timer();
         }
     }
 
     /// Returns true if a founder that the strict ballot needs has been unresponsive for the `patience` timeout.
-    fn is_patience_over(&mut self) -> bool {
-        let (Some(campaign), Some(terms)) = (self.agreement.campaign(), &self.situation.config().terms)
-        else {
+    fn has_founder_timed_out(&mut self) -> bool {
+        let (Some(round), Some(expectation)) = (self.paxos.round(), &self.inputs.config().terms) else {
             return false;
         };
-        if campaign.is_relaxed() {
+        if round.is_relaxed() {
             return false;
         }
-        let missing = campaign.missing_founders(terms);
-        missing.iter().for_each(|id| self.pace.note_asked(*id, self.now));
-        let first = missing.iter().filter_map(|id| self.pace.silent_at(*id)).min();
-        self.pace.wake_at(first.filter(|first| *first > self.now));
+        let missing = round.missing_founders(expectation);
+        missing.iter().for_each(|id| self.timers.start_response_timeout(*id, self.now));
+        let first = missing.iter().filter_map(|id| self.timers.response_deadline(*id)).min();
+        self.timers.wake_at(first.filter(|first| *first > self.now));
         first.is_some_and(|first| first <= self.now)
     }
 
     /// Sends the current request to the servers that have not responded, at most once per `retry` interval.
-    fn ask_again(&mut self) {
-        let (Some(campaign), Some(terms)) = (self.agreement.campaign(), &self.situation.config().terms)
-        else {
+    fn send_pending_requests(&mut self) {
+        let (Some(round), Some(expectation)) = (self.paxos.round(), &self.inputs.config().terms) else {
             return;
         };
-        if self.pace.try_ask(self.now) {
-            let question = campaign.question(terms);
-            for id in self.unanswered(campaign) {
-                self.pace.note_asked(id, self.now);
+        if self.timers.poll_resend(self.now) {
+            let question = round.current_request(expectation);
+            for id in self.pending_acceptors(round) {
+                self.timers.start_response_timeout(id, self.now);
                 self.outbox.push(id, question.clone());
             }
         }
     }
 
     /// Returns the servers whose response to the current phase is outstanding.
-    fn unanswered(&self, campaign: &Campaign) -> BTreeSet<NodeId> {
-        let alive = self.situation.alive_servers().map(|node| node.founder.id);
-        let terms = self.situation.config().terms.as_ref();
-        terms.map(|terms| campaign.unanswered(terms, alive)).unwrap_or_default()
+    fn pending_acceptors(&self, round: &PaxosRound) -> BTreeSet<NodeId> {
+        let alive = self.inputs.alive_servers().map(|node| node.founder.id);
+        let expectation = self.inputs.config().terms.as_ref();
+        expectation.map(|expectation| round.pending_acceptors(expectation, alive)).unwrap_or_default()
     }
 }
 
 /// Chooses the founders for a new configuration. With `--bootstrap-expect`, picks from the servers that promised,
 /// spread across zones and oldest first. With `--founders`, takes every named server, using gossip data for any that
 /// has not promised (which only a relaxed ballot allows).
-fn choose(terms: &Terms, promises: &Promises, known: &BTreeMap<NodeId, Sighting>) -> Option<Vec<Founder>> {
-    match terms {
-        Terms::Named(named) => named
+fn choose_founders(
+    expectation: &FounderExpectation,
+    promises: &Promises,
+    known: &BTreeMap<NodeId, PeerViewEntry>,
+) -> Option<Vec<Founder>> {
+    match expectation {
+        FounderExpectation::Named(named) => named
             .ids()
             .iter()
             .map(|id| {
@@ -178,7 +181,7 @@ fn choose(terms: &Terms, promises: &Promises, known: &BTreeMap<NodeId, Sighting>
                 promised.or_else(|| known.get(id).map(|node| node.founder.clone()))
             })
             .collect(),
-        Terms::Count(_) => Some(pick_across_zones(promises, terms.expect())),
+        FounderExpectation::Count(_) => Some(pick_across_zones(promises, expectation.expect())),
     }
 }
 

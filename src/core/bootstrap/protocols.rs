@@ -7,16 +7,16 @@ use std::{
     net::SocketAddr,
 };
 
-use super::{counted::Counted, listing::Listing, reason::Reason};
+use super::{counted::Electorate, listing::DisplayList, reason::Reason};
 
 /// The protocol of an incompatible peer, relative to this agent's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mismatch {
+pub(crate) enum PeerProtocolMismatch {
     Older,
     Newer,
 }
 
-impl Mismatch {
+impl PeerProtocolMismatch {
     /// Returns the action that makes the two agents compatible.
     pub(crate) fn remedy(self) -> &'static str {
         match self {
@@ -26,7 +26,7 @@ impl Mismatch {
     }
 }
 
-impl fmt::Display for Mismatch {
+impl fmt::Display for PeerProtocolMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Older => "older protocol version",
@@ -37,28 +37,29 @@ impl fmt::Display for Mismatch {
 
 /// The addresses that prevent a bootstrap because of their protocol.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Protocols {
+pub(crate) struct ProtocolCheckResults {
     /// Peers that have shown that they are incompatible.
-    pub(crate) incompatible: BTreeMap<SocketAddr, Mismatch>,
+    pub(crate) incompatible: BTreeMap<SocketAddr, PeerProtocolMismatch>,
     /// Seeds whose protocol check has not finished.
     pub(crate) unchecked: BTreeSet<SocketAddr>,
 }
 
-impl Protocols {
+impl ProtocolCheckResults {
     /// Returns true if this agent must not vote because a peer's protocol is incompatible or unchecked. An address that
-    /// an operator has declared gone is not in `counted` and is ignored.
-    pub(super) fn forbid_voting(&self, counted: &Counted) -> bool {
-        self.incompatible.keys().chain(&self.unchecked).any(|addr| counted.silent.contains(addr))
+    /// an operator has declared gone is not in `electorate` and is ignored.
+    pub(super) fn forbid_voting(&self, electorate: &Electorate) -> bool {
+        self.incompatible.keys().chain(&self.unchecked).any(|addr| electorate.silent.contains(addr))
     }
 
     /// Returns the reason to wait that names the incompatible peers, if there are any.
-    pub(super) fn reason(&self, counted: &Counted) -> Option<Reason> {
+    pub(super) fn reason(&self, electorate: &Electorate) -> Option<Reason> {
         let peers: Vec<_> =
-            self.incompatible.iter().filter(|(addr, _)| counted.silent.contains(addr)).collect();
+            self.incompatible.iter().filter(|(addr, _)| electorate.silent.contains(addr)).collect();
         // Upgrading this agent comes first, because it changes which peers are incompatible.
         let (_, mismatch) =
-            peers.iter().find(|(_, mismatch)| **mismatch == Mismatch::Newer).or(peers.first())?;
-        let names = Listing(peers.iter().map(|(addr, mismatch)| format!("{addr} ({mismatch})")).collect());
+            peers.iter().find(|(_, mismatch)| **mismatch == PeerProtocolMismatch::Newer).or(peers.first())?;
+        let names =
+            DisplayList(peers.iter().map(|(addr, mismatch)| format!("{addr} ({mismatch})")).collect());
         // `Reason` is exhaustive and public, so this uses its variant for free text.
         Some(Reason::NotAdmitted {
             why: format!(

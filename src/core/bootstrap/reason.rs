@@ -10,7 +10,7 @@ use super::{
     ballot::Ballot,
     cluster::Voter,
     founding::ClusterId,
-    listing::{Counting, Founders, Listing, OneSided, OtherExpect, SilentAddr},
+    listing::{DisplayList, ElectorateSummary, Founders, OtherExpect, SilentAddr, UnmatchedVoters},
     server_id::ServerId,
 };
 use crate::node::{EndpointName, NodeId, NodeName};
@@ -44,7 +44,7 @@ reasons! {
         /// The only cluster that this agent joins.
         cluster_id: ClusterId,
         /// The clusters that are known.
-        known: Listing<ClusterId>,
+        known: DisplayList<ClusterId>,
     } = "join_only",
         "cluster {cluster_id} (--cluster-id) has not been discovered; this agent only knows {known}",
         "correct --cluster-id, or check that the members of the intended cluster are reachable";
@@ -69,7 +69,7 @@ reasons! {
         /// Number of founders expected here.
         expect: usize,
         /// Servers that expect another number.
-        others: Listing<OtherExpect>,
+        others: DisplayList<OtherExpect>,
     } = "expect_mismatch",
         "{expect} founders are expected here, but {others}",
         "set the same --bootstrap-expect everywhere";
@@ -103,7 +103,7 @@ reasons! {
         /// Maximum number of servers for which any two quorums overlap.
         most: usize,
         /// The counted servers, and the seed addresses that have not answered.
-        who: Counting,
+        who: ElectorateSummary,
     } = "too_many_servers",
         "{known} servers are known, and with more than {most} two separate clusters could be bootstrapped (split \
          brain): {who}",
@@ -113,7 +113,7 @@ reasons! {
     /// Servers disagree on `--founders`, or some use it while others use `--bootstrap-expect`.
     FoundersDiffer {
         /// Servers whose setting differs from this node's.
-        others: Listing<NodeName>,
+        others: DisplayList<NodeName>,
     } = "expect_mismatch",
         "some servers name the founders with --founders and others use --bootstrap-expect: {others} differ from this \
          one",
@@ -127,7 +127,7 @@ reasons! {
     /// Some seed addresses have not answered, and may belong to an existing cluster.
     UnheardSeeds {
         /// The addresses that have not answered.
-        addrs: Listing<SilentAddr>,
+        addrs: DisplayList<SilentAddr>,
     } = "unheard_seeds",
         "no answer from {addrs}",
         "a cluster may exist there; wait, start them, remove those that are gone from the provider, or for each of \
@@ -156,7 +156,7 @@ reasons! {
         /// Highest ballot that was promised here.
         ballot: Ballot,
         /// Servers that have not answered.
-        missing: Listing<NodeId>,
+        missing: DisplayList<NodeId>,
     } = "agreeing",
         "the servers are agreeing on the founders in ballot {ballot}",
         "if this persists, check {missing}, which have not answered";
@@ -219,7 +219,7 @@ reasons! {
         /// The cluster.
         cluster_id: ClusterId,
         /// Founders whose servers are not confirmed to have no data.
-        unseen: Listing<String>,
+        unseen: DisplayList<String>,
         /// The founders in the initial configuration.
         founders: Founders,
     } = "server_state_lost",
@@ -232,7 +232,7 @@ reasons! {
     /// The local server has no data, and its endpoints differ from those in the initial configuration.
     FounderMoved {
         /// Endpoints that have changed or been removed.
-        endpoints: Listing<EndpointName>,
+        endpoints: DisplayList<EndpointName>,
         /// The founders in the initial configuration.
         founders: Founders,
     } = "founder_moved",
@@ -262,7 +262,7 @@ reasons! {
         /// The cluster.
         cluster_id: ClusterId,
         /// The nodes that reported the cluster.
-        by: Listing<String>,
+        by: DisplayList<String>,
     } = "claim_unconfirmed",
         "{by} reported that cluster {cluster_id} exists, and none of them is alive",
         "start one of them; if they are permanently gone, forget each with `chronik-agent forget NODE`, by name or \
@@ -379,9 +379,9 @@ reasons! {
     /// Servers have reported different voter lists with the same version.
     VotersDiffer {
         /// One list.
-        one: Listing<Voter>,
+        one: DisplayList<Voter>,
         /// The other.
-        other: Listing<Voter>,
+        other: DisplayList<Voter>,
     } = "voters_differ",
         "servers report different voters for the same configuration version: {one}, and {other}",
         "have one of them report the cluster's current voters";
@@ -389,9 +389,9 @@ reasons! {
     /// The local server's own voter list differs from the list that the agents use.
     MembersDiffer {
         /// Voters that appear only in the server's list.
-        server: OneSided,
+        server: UnmatchedVoters,
         /// Voters that appear only in the agents' list.
-        counting: OneSided,
+        counting: UnmatchedVoters,
     } = "members_differ",
         "the server's own list of voters differs from the list that this agent uses (only in the server's list: \
          {server}; only in the agent's list: {counting})",
@@ -401,7 +401,7 @@ reasons! {
     /// Operators have issued concurrent directives that contradict each other.
     OperatorsDisagree {
         /// The clusters that one directive keeps and another gives up.
-        clusters: Listing<ClusterId>,
+        clusters: DisplayList<ClusterId>,
     } = "operators_disagree",
         "operators have issued conflicting commands for {clusters}",
         "choose again which cluster to keep, with `chronik-agent bootstrap resolve --keep ID`";
@@ -419,7 +419,7 @@ reasons! {
         /// The cluster that the override would create.
         cluster_id: ClusterId,
         /// Founders that have not accepted the override, each with its reason.
-        missing: Listing<String>,
+        missing: DisplayList<String>,
         /// Founders that have accepted the override.
         others: Founders,
     } = "override_pending",
@@ -462,9 +462,9 @@ reasons! {
         /// The rival cluster.
         rival: ClusterId,
         /// The founders and reporters of this server's cluster.
-        behind_ours: Listing<String>,
+        behind_ours: DisplayList<String>,
         /// The founders and reporters of the rival cluster.
-        behind_rival: Listing<String>,
+        behind_rival: DisplayList<String>,
     } = "two_clusters",
         "cluster {ours} ({behind_ours}) and cluster {rival} ({behind_rival}) have the same name",
         "choose the cluster to keep with `chronik-agent bootstrap resolve --keep ID`; withdraw a wrong report with \
@@ -484,7 +484,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_has_a_code_for_programs_and_two_texts_that_are_one_sentence() {
+    fn every_reason_has_snake_case_code_and_distinct_well_formed_texts() {
         for entry in Reason::TABLE {
             let snake_case = |byte: u8| byte.is_ascii_lowercase() || byte == b'_';
             assert!(entry.code.bytes().all(snake_case), "{entry:?}");
@@ -497,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reason_is_printed_with_its_fields_and_its_remedy() {
+    fn displays_reason_with_fields_and_remedy() {
         let reason = Reason::TooFewServers { have: 2, need: 3 };
         assert_eq!(reason.code(), "too_few_servers");
         assert_eq!(reason.remedy(), "start the others, or check the network");

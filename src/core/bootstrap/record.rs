@@ -8,19 +8,19 @@ use serde::{Deserialize, Serialize};
 use super::{
     ballot::Ballot,
     certificate::Certificate,
-    doubt::Doubt,
-    founding::{ClusterId, Founding},
-    knowledge::{Knowledge, Retirement, Words},
-    known::Standing,
-    legacy::origin::{self, Origin},
-    notes::Notes,
+    doubt::UntrustedRecord,
+    founding::{ClusterId, InitialConfig},
+    knowledge::{DirectiveScope, ReplicatedState, Retirement},
+    known::ActiveClusters,
+    legacy::origin::{self, MigrationOrigin},
+    notes::StartHistory,
     offer,
-    reading::Reading,
-    report::{Holding, Report},
+    reading::ReportAuthority,
+    report::{Report, ServerDataClaim},
     server_id::ServerId,
-    speaker::Speaker,
-    terms::Terms,
-    word::Spoken,
+    speaker::Author,
+    terms::FounderExpectation,
+    word::DirectiveEffects,
 };
 use crate::{
     node::{ClusterName, Epoch, NodeId},
@@ -31,57 +31,58 @@ use crate::{
 /// votes also loses its identity. Unknown fields are an error, so that an older version never silently drops state.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct FoundingRecord {
+pub struct BootstrapRecord {
     /// This agent's signing key, generated at its first start. The node id is derived from it.
     pub key: NodeKey,
     /// Evidence that this record was copied or rolled back. If set, the node no longer votes under any cluster name.
     #[serde(default)]
-    pub doubt: Option<Doubt>,
+    pub doubt: Option<UntrustedRecord>,
     /// The cluster name that the following fields belong to; `None` until the agent first starts with a name.
     pub cluster_name: Option<ClusterName>,
     /// The highest Paxos ballot that this node has promised. It never decreases.
     pub promised: Option<Ballot>,
     /// The initial configuration that this node last accepted.
-    pub accepted: Option<Accepted>,
+    pub accepted: Option<AcceptedProposal>,
     /// The replicated state about clusters with this name. Each entry is signed by its author.
-    pub knowledge: Knowledge,
+    pub knowledge: ReplicatedState,
     /// The local server's start history.
-    pub notes: Option<Notes>,
+    pub notes: Option<StartHistory>,
     /// State set aside from earlier runs with a different `--cluster` name.
-    pub shelved: BTreeMap<ClusterName, Shelf>,
+    pub shelved: BTreeMap<ClusterName, PerClusterNameState>,
     /// The scope of operator directives: local only, or cluster-wide. It comes from the configuration and is not saved.
     #[serde(skip)]
-    pub words: Words,
+    pub words: DirectiveScope,
 }
 
 /// The part of a record that belongs to one cluster name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Shelf {
-    /// See [`FoundingRecord::promised`].
+pub struct PerClusterNameState {
+    /// See [`BootstrapRecord::promised`].
     pub promised: Option<Ballot>,
-    /// See [`FoundingRecord::accepted`].
-    pub accepted: Option<Accepted>,
-    /// See [`FoundingRecord::knowledge`].
-    pub knowledge: Knowledge,
-    /// See [`FoundingRecord::notes`].
-    pub notes: Option<Notes>,
+    /// See [`BootstrapRecord::accepted`].
+    pub accepted: Option<AcceptedProposal>,
+    /// See [`BootstrapRecord::knowledge`].
+    pub knowledge: ReplicatedState,
+    /// See [`BootstrapRecord::notes`].
+    pub notes: Option<StartHistory>,
 }
 
-impl Shelf {
+impl PerClusterNameState {
     /// Returns true if the node `me` has not voted, has no start history, has reported nothing, and is not listed as a
     /// founder or voter.
-    fn is_without(&self, me: NodeId) -> bool {
-        let Self { promised, accepted, knowledge, notes } = self;
-        let is_silent = knowledge.reports.get(&me).is_none_or(|report| {
-            let knew_cluster = Origin::of(report).is_some_and(|origin| origin.claims().next().is_some());
+    fn has_no_trace_of(&self, me: NodeId) -> bool {
+        let Self { promised, accepted, knowledge: state, notes: history } = self;
+        let is_silent = state.reports.get(&me).is_none_or(|report| {
+            let knew_cluster =
+                MigrationOrigin::of(report).is_some_and(|origin| origin.claimed_clusters().next().is_some());
             report.holds.is_none() && report.group.is_none() && report.consents.is_empty() && !knew_cluster
         });
-        let founders = knowledge.foundings.values().flat_map(|founding| founding.ids());
-        let lists = knowledge.reports.values().filter_map(|report| report.group.as_ref());
+        let founders = state.foundings.values().flat_map(|founding| founding.ids());
+        let lists = state.reports.values().filter_map(|report| report.group.as_ref());
         let voters = lists.flat_map(|group| &group.voters).filter_map(|voter| voter.id);
         let is_named = founders.chain(voters).any(|id| id == me);
-        promised.is_none() && accepted.is_none() && notes.is_none() && is_silent && !is_named
+        promised.is_none() && accepted.is_none() && history.is_none() && is_silent && !is_named
     }
 }
 
@@ -93,22 +94,22 @@ pub struct NodeRecord {
     /// The epoch of the agent's latest start.
     pub epoch: Epoch,
     /// The node's key and bootstrap state.
-    pub founding: FoundingRecord,
+    pub founding: BootstrapRecord,
 }
 
 /// A Paxos accept: the initial configuration that this agent accepted, with the ballot and its settings.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Accepted {
+pub struct AcceptedProposal {
     /// The ballot it was accepted in.
     pub ballot: Ballot,
     /// The `--bootstrap-expect` or `--founders` setting of that ballot.
-    pub terms: Terms,
+    pub terms: FounderExpectation,
     /// The accepted configuration.
-    pub founding: Founding,
+    pub founding: InitialConfig,
 }
 
-impl FoundingRecord {
+impl BootstrapRecord {
     /// Creates the empty record of a new node.
     pub fn blank(key: NodeKey) -> Self {
         Self {
@@ -117,16 +118,16 @@ impl FoundingRecord {
             cluster_name: None,
             promised: None,
             accepted: None,
-            knowledge: Knowledge::default(),
+            knowledge: ReplicatedState::default(),
             notes: None,
             shelved: BTreeMap::new(),
-            words: Words::default(),
+            words: DirectiveScope::default(),
         }
     }
 
     /// Returns the record after a reset: a new identity with no votes. If `by` names the operator, it includes a signed
     /// retirement of the old id. Callers pass `None` while another process uses that id, so that it is not retired.
-    pub(super) fn retired(&self, key: NodeKey, by: Option<Speaker>) -> Self {
+    pub(super) fn after_reset(&self, key: NodeKey, by: Option<Author>) -> Self {
         let mut next = Self { cluster_name: self.cluster_name.clone(), ..Self::blank(key) };
         next.knowledge.retired.clone_from(&self.knowledge.retired);
         if let (Some(name), Some(by)) = (&self.cluster_name, by) {
@@ -141,20 +142,19 @@ impl FoundingRecord {
     /// matters: it has voted, has reported something, or is listed as a founder or voter.
     pub fn afresh(&self, key: NodeKey) -> Option<Self> {
         let me = self.node_id();
-        let shelf = Shelf {
+        let shelf = PerClusterNameState {
             promised: self.promised,
             accepted: self.accepted.clone(),
             knowledge: self.knowledge.clone(),
             notes: self.notes.clone(),
         };
-        if !self.shelved.values().chain([&shelf]).all(|shelf| shelf.is_without(me)) {
+        if !self.shelved.values().chain([&shelf]).all(|shelf| shelf.has_no_trace_of(me)) {
             return None;
         }
         let mut next = Self { key, doubt: None, ..self.clone() };
-        for knowledge in
-            next.shelved.values_mut().map(|shelf| &mut shelf.knowledge).chain([&mut next.knowledge])
+        for state in next.shelved.values_mut().map(|shelf| &mut shelf.knowledge).chain([&mut next.knowledge])
         {
-            knowledge.reports.remove(&me);
+            state.reports.remove(&me);
         }
         Some(next)
     }
@@ -166,28 +166,29 @@ impl FoundingRecord {
 
     /// Returns the id that this node had before it was migrated from the `record 1` format.
     pub(crate) fn former_id(&self) -> Option<NodeId> {
-        Some(self.reading().former_ids().own()?.former_id)
+        Some(self.authority().former_ids().own()?.former_id)
     }
 
     /// Switches the record to the cluster name `name`: sets aside the state of the previous name and restores any that
-    /// was kept for this one. State that has no name yet is assigned to `name`. `words` sets whether other nodes'
+    /// was kept for this one. State that has no name yet is assigned to `name`. `scope` sets whether other nodes'
     /// operator directives are trusted.
     #[must_use]
-    pub(super) fn under(mut self, name: &ClusterName, words: Words) -> Self {
-        self.words = words;
+    pub(super) fn with_cluster_name(mut self, name: &ClusterName, scope: DirectiveScope) -> Self {
+        self.words = scope;
         let before = self.cluster_name.replace(name.clone());
         let Some(before) = before.filter(|before| before != name) else { return self };
-        let shelf = Shelf {
+        let shelf = PerClusterNameState {
             promised: self.promised.take(),
             accepted: self.accepted.take(),
             knowledge: std::mem::take(&mut self.knowledge),
             notes: self.notes.take(),
         };
-        if shelf != Shelf::default() {
+        if shelf != PerClusterNameState::default() {
             self.shelved.insert(before, shelf);
         }
-        let Shelf { promised, accepted, knowledge, notes } = self.shelved.remove(name).unwrap_or_default();
-        Self { promised, accepted, knowledge, notes, ..self }
+        let PerClusterNameState { promised, accepted, knowledge: state, notes: history } =
+            self.shelved.remove(name).unwrap_or_default();
+        Self { promised, accepted, knowledge: state, notes: history, ..self }
     }
 
     /// Returns true if this node has made a Paxos promise or accept under the current cluster name.
@@ -196,38 +197,42 @@ impl FoundingRecord {
     }
 
     /// Returns the local server's start history, if it belongs to this cluster.
-    pub(super) fn notes_of(&self, cluster_id: ClusterId) -> Option<&Notes> {
-        self.notes.as_ref().filter(|notes| notes.cluster_id == cluster_id)
+    pub(super) fn start_history(&self, cluster_id: ClusterId) -> Option<&StartHistory> {
+        self.notes.as_ref().filter(|history| history.cluster_id == cluster_id)
     }
 
     /// Returns the local server's start history in this cluster for updating, creating it if needed. Any history for
     /// another cluster is discarded.
-    pub(super) fn notes_mut(&mut self, cluster_id: ClusterId) -> &mut Notes {
-        self.notes.take_if(|notes| notes.cluster_id != cluster_id);
-        self.notes.get_or_insert_with(|| Notes::new(cluster_id))
+    pub(super) fn start_history_mut(&mut self, cluster_id: ClusterId) -> &mut StartHistory {
+        self.notes.take_if(|history| history.cluster_id != cluster_id);
+        self.notes.get_or_insert_with(|| StartHistory::new(cluster_id))
     }
 
     /// Returns a view that interprets the replicated state from this node's perspective.
-    pub(super) fn reading(&self) -> Reading<'_> {
-        Reading { knowledge: &self.knowledge, me: self.node_id(), words: self.words }
+    pub(super) fn authority(&self) -> ReportAuthority<'_> {
+        ReportAuthority { knowledge: &self.knowledge, me: self.node_id(), scope: self.words }
     }
 
     /// Computes the clusters that are active from this node's perspective.
-    pub(super) fn standing(&self) -> Standing<'_> {
-        Standing::of(self.reading(), self.held())
+    pub(super) fn active_clusters(&self) -> ActiveClusters<'_> {
+        ActiveClusters::compute(self.authority(), self.local_server_cluster())
     }
 
     /// Returns true if this initial configuration is new and may be stored. The size limit does not apply to the one
     /// that this node accepted.
-    pub(super) fn wants_founding(&self, id: ClusterId) -> bool {
+    pub(super) fn wants_initial_config(&self, id: ClusterId) -> bool {
         let is_accepted = self.accepted_id() == Some(id);
-        self.knowledge.wants_founding(id) || is_accepted && !self.knowledge.foundings.contains_key(&id)
+        self.knowledge.wants_initial_config(id) || is_accepted && !self.knowledge.foundings.contains_key(&id)
     }
 
     /// Returns a peer's certificate for the configuration that this node accepted, if this node does not have it yet.
-    pub(super) fn missed<'a>(&self, theirs: &'a Knowledge, name: &ClusterName) -> Option<&'a Certificate> {
+    pub(super) fn missing_certificate<'a>(
+        &self,
+        theirs: &'a ReplicatedState,
+        name: &ClusterName,
+    ) -> Option<&'a Certificate> {
         let accepted = self.accepted_id()?;
-        let proven = theirs.foundings.get(&accepted).filter(|_| self.wants_founding(accepted))?;
+        let proven = theirs.foundings.get(&accepted).filter(|_| self.wants_initial_config(accepted))?;
         (proven.id() == accepted && proven.cluster() == name).then_some(proven)
     }
 
@@ -246,33 +251,41 @@ impl FoundingRecord {
 
     /// Returns true if any cluster is active.
     pub(super) fn knows_cluster(&self) -> bool {
-        !self.standing().clusters.is_empty()
+        !self.active_clusters().clusters.is_empty()
     }
 
     /// Returns the cluster that the local server belongs to, unless it was replaced by a completed override that this
     /// node accepted.
-    fn held(&self) -> Option<ClusterId> {
-        let noted = self.notes.as_ref().filter(|notes| notes.is_own()).map(|notes| notes.cluster_id);
+    fn local_server_cluster(&self) -> Option<ClusterId> {
+        let noted = self
+            .notes
+            .as_ref()
+            .filter(|history| history.may_have_started())
+            .map(|history| history.cluster_id);
         let group = self.own_report().and_then(|report| report.group.as_ref());
         let held = noted.or(group.map(|group| group.cluster_id))?;
-        let ends = |founding: &Founding| {
-            founding.operator().is_some_and(|operator| operator.overrides.contains(&held))
-                && offer::has_accepted(&self.knowledge, founding, self.node_id())
-                && offer::is_complete(&self.knowledge, founding)
+        let ends = |initial_config: &InitialConfig| {
+            initial_config.operator().is_some_and(|operator| operator.overrides.contains(&held))
+                && offer::has_accepted(&self.knowledge, initial_config, self.node_id())
+                && offer::is_complete(&self.knowledge, initial_config)
         };
         (!self.knowledge.foundings.values().any(|founding| ends(founding))).then_some(held)
     }
 
     /// Returns the highest progress counter known for a server in this cluster, from the local start history or any
     /// agent's report.
-    pub(super) fn last_start(&self, server_id: &ServerId, cluster_id: ClusterId) -> Option<u64> {
-        let noted = self.notes_of(cluster_id).and_then(|notes| notes.start_of(server_id));
-        noted.max(self.reading().last_start(server_id, cluster_id))
+    pub(super) fn highest_progress(&self, server_id: &ServerId, cluster_id: ClusterId) -> Option<u64> {
+        let noted = self.start_history(cluster_id).and_then(|history| history.progress_of(server_id));
+        noted.max(self.authority().highest_progress(server_id, cluster_id))
     }
 
     /// Returns an operator override that this node has accepted but that is still waiting for other founders.
-    pub(super) fn pending(&self) -> Option<&Founding> {
-        offer::pending(&self.knowledge, self.node_id(), &Spoken::weigh(&self.knowledge.words))
+    pub(super) fn pending_override(&self) -> Option<&InitialConfig> {
+        offer::pending_override(
+            &self.knowledge,
+            self.node_id(),
+            &DirectiveEffects::compute(&self.knowledge.words),
+        )
     }
 
     /// Returns this node's own report about its local server.
@@ -282,30 +295,31 @@ impl FoundingRecord {
 
     /// Returns true if this record does not account for a report signed with its key, which means that it was rolled
     /// back. The sequence numbers may be equal, because a rolled-back agent reuses them.
-    pub(super) fn has_lost(&self, report: &Report) -> bool {
+    pub(super) fn is_behind_own_report(&self, report: &Report) -> bool {
         self.own_report().is_none_or(|own| own.number <= report.number && own != report)
     }
 
     /// Restores to a rolled-back record what a peer remembers about the local server. Returns the data description to
     /// publish, which keeps the higher progress counter so that a second rollback to the same snapshot is detected too.
-    pub(super) fn restore_progress(&mut self, remembered: &Holding) -> Holding {
-        let notes = self.notes_mut(remembered.cluster_id);
-        notes.begun = true;
+    pub(super) fn restore_progress(&mut self, remembered: &ServerDataClaim) -> ServerDataClaim {
+        let history = self.start_history_mut(remembered.cluster_id);
+        history.begun = true;
         if let Some(starts) = remembered.starts {
             // A driver may publish the counter under its own id for the server, but `exec` compares it under the id in the data
             // directory. An id noted at start 1 is not kept, because it may be that of an empty directory.
-            let local = notes.last_start.clone().filter(|last| last.number > 1).map(|last| last.server_id);
-            notes.note_start(local.as_ref().unwrap_or(&remembered.server_id), starts, false);
+            let local = history.last_start.clone().filter(|last| last.number > 1).map(|last| last.server_id);
+            history.record_progress(local.as_ref().unwrap_or(&remembered.server_id), starts, false);
         }
         let own = self.own_report().and_then(|own| own.holds.as_ref());
-        let is_ahead =
-            |own: &&Holding| own.cluster_id == remembered.cluster_id && own.starts >= remembered.starts;
+        let is_ahead = |own: &&ServerDataClaim| {
+            own.cluster_id == remembered.cluster_id && own.starts >= remembered.starts
+        };
         own.filter(is_ahead).unwrap_or(remembered).clone()
     }
 
     /// Applies `change` to this node's report. If the content changes, increments the sequence number and signs the
     /// report again.
-    pub(super) fn report(&mut self, change: impl FnOnce(&mut Report)) {
+    pub(super) fn update_report(&mut self, change: impl FnOnce(&mut Report)) {
         let Some(name) = self.cluster_name.clone() else { return };
         let before = self.own_report().cloned().unwrap_or_default();
         let mut report = before.clone();
@@ -322,13 +336,18 @@ impl FoundingRecord {
         &mut self,
         name: &ClusterName,
         report: Report,
-        change: impl FnOnce(&mut Origin),
+        change: impl FnOnce(&mut MigrationOrigin),
     ) {
         let before = self.knowledge.reports.get(&self.node_id());
-        let signed = match before.and_then(Origin::of) {
+        let signed = match before.and_then(MigrationOrigin::of) {
             Some(mut origin) => {
                 change(&mut origin);
-                origin.sign(before.and_then(origin::founding).as_ref(), &self.key, name, report)
+                origin.sign(
+                    before.and_then(origin::embedded_initial_config).as_ref(),
+                    &self.key,
+                    name,
+                    report,
+                )
             }
             None => Signed::new(&self.key, name, report),
         };
@@ -340,28 +359,29 @@ impl FoundingRecord {
 mod tests {
     use super::*;
     use crate::bootstrap::{
-        Consent, Generation, GroupReport, Holding, ListIndex,
-        fixture::{founder, id, key, name, proven, signed},
+        GroupReport, ListIndex, OverrideReply, ServerDataClaim, VoterListGeneration,
+        fixture::{certify, founder, id, key, name, signed},
     };
 
     #[test]
-    fn a_node_starts_afresh_unless_it_is_missed_and_leaves_its_doubt_behind() {
+    fn new_identity_clears_distrust_and_is_refused_for_founder() {
         let ballot = Ballot { round: 1, node: id(1) };
         for (founders, is_missed) in [([1, 2, 3], false), ([0, 1, 2], true)] {
-            let founding = Founding::new(&name(), ballot, founders.map(founder).into(), None);
-            let mut record = FoundingRecord::blank(key(0)).under(&name(), Words::Everywhere);
-            record.doubt = Some(Doubt::Copied);
-            record.knowledge.foundings.insert(founding.id(), proven(&founding));
+            let initial_config = InitialConfig::new(&name(), ballot, founders.map(founder).into(), None);
+            let mut record =
+                BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere);
+            record.doubt = Some(UntrustedRecord::Copied);
+            record.knowledge.foundings.insert(initial_config.id(), certify(&initial_config));
             let next = record.afresh(key(9));
             assert_eq!(next.is_none(), is_missed);
-            let kept = FoundingRecord { key: key(9), doubt: None, ..record };
+            let kept = BootstrapRecord { key: key(9), doubt: None, ..record };
             assert!(next.is_none_or(|next| next == kept));
         }
     }
 
     #[test]
-    fn whoever_has_said_anything_is_missed() {
-        let holds = Holding {
+    fn new_identity_is_refused_after_any_non_empty_report() {
+        let holds = ServerDataClaim {
             server_id: "a".to_owned().try_into().unwrap(),
             cluster_id: [1; 16].into(),
             starts: None,
@@ -371,25 +391,26 @@ mod tests {
             index: ListIndex::default(),
             voters: vec![],
             heard: None,
-            generation: Generation::default(),
+            generation: VoterListGeneration::default(),
             highest_number: None,
         };
-        let consents = [([1; 16].into(), Consent::Accepted)].into();
+        let replies = [([1; 16].into(), OverrideReply::Accepted)].into();
         for (report, is_missed) in [
             (Report::default(), false),
             (Report { holds: Some(holds), ..Report::default() }, true),
             (Report { group: Some(group), ..Report::default() }, true),
-            (Report { consents, ..Report::default() }, true),
+            (Report { consents: replies, ..Report::default() }, true),
         ] {
-            let mut record = FoundingRecord::blank(key(0)).under(&name(), Words::Everywhere);
+            let mut record =
+                BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere);
             record.knowledge.reports.insert(id(0), signed(0, report));
             assert_eq!(record.afresh(key(9)).is_none(), is_missed);
         }
     }
 
     #[test]
-    fn a_promise_is_a_vote() {
-        let mut record = FoundingRecord::blank(key(0));
+    fn promise_counts_as_having_voted() {
+        let mut record = BootstrapRecord::blank(key(0));
         assert!(!record.has_voted());
         record.promised = Some(Ballot { round: 1, node: id(1) });
         assert!(record.has_voted());

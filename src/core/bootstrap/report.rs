@@ -6,16 +6,16 @@ use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::{cbor, cluster::Voter, consent::Consent, digest, founding::ClusterId, server_id::ServerId};
+use super::{cbor, cluster::Voter, consent::OverrideReply, digest, founding::ClusterId, server_id::ServerId};
 use crate::{
     node::{Epoch, NodeId},
     signing::{Domain, Statement},
 };
 
 /// Upper bound on sequence numbers in a report, so that no message can exhaust their range.
-const LAST_NUMBER: u64 = 1 << 48;
+const SEQUENCE_NUMBER_LIMIT: u64 = 1 << 48;
 /// Maximum number of replies to operator overrides, equal to the limit on stored initial configurations.
-const MAX_CONSENTS: usize = 16;
+const MAX_OVERRIDE_REPLIES: usize = 16;
 /// Maximum number of voters in a list.
 const MAX_VOTERS: usize = 64;
 
@@ -31,21 +31,21 @@ pub struct Report {
     pub number: u64,
     /// The data that the local server holds, if it has any.
     #[n(1)]
-    pub holds: Option<Holding>,
+    pub holds: Option<ServerDataClaim>,
     /// The running cluster that the local server has reported.
     #[n(2)]
     pub group: Option<GroupReport>,
     /// This agent's replies to operator overrides.
     #[n(3)]
     #[serde(default)]
-    pub consents: BTreeMap<ClusterId, Consent>,
+    pub consents: BTreeMap<ClusterId, OverrideReply>,
 }
 
 /// A statement that a server holds data of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
-pub struct Holding {
+pub struct ServerDataClaim {
     /// The server.
     #[cbor(n(0), with = "cbor::server_id")]
     pub server_id: ServerId,
@@ -58,9 +58,9 @@ pub struct Holding {
     pub starts: Option<u64>,
 }
 
-impl Holding {
+impl ServerDataClaim {
     /// Returns true if both describe the same server and cluster, regardless of the progress counter.
-    pub(super) fn is_of_the_same_server(&self, other: &Self) -> bool {
+    pub(super) fn is_same_server(&self, other: &Self) -> bool {
         self.server_id == other.server_id && self.cluster_id == other.cluster_id
     }
 }
@@ -82,11 +82,11 @@ pub struct GroupReport {
     /// The peer's report whose voter list was in effect at this agent when its server reported. Used to refute
     /// uncommitted lists.
     #[n(3)]
-    pub heard: Option<Heard>,
+    pub heard: Option<ReportRef>,
     /// The latest operator-set voter list that this report builds on.
     #[n(4)]
     #[serde(default)]
-    pub generation: Generation,
+    pub generation: VoterListGeneration,
     /// The highest member number that the server has ever listed; `None` if it does not number its members.
     #[n(5)]
     #[serde(default)]
@@ -100,7 +100,7 @@ pub struct GroupReport {
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
-pub struct Generation {
+pub struct VoterListGeneration {
     /// The generation number; 0 if no operator has set the voters.
     #[n(0)]
     pub number: u64,
@@ -109,7 +109,7 @@ pub struct Generation {
     pub named: Option<ClusterId>,
 }
 
-impl Generation {
+impl VoterListGeneration {
     /// Returns the next generation, for an operator command that names these voters.
     pub(super) fn next(self, voters: &[Voter]) -> Self {
         let mut names: Vec<String> = voters
@@ -118,7 +118,7 @@ impl Generation {
             .collect();
         names.sort();
         let hash = Sha256::new_with_prefix(names.join("\n"));
-        Self { number: self.number + 1, named: Some(digest::first(hash).into()) }
+        Self { number: self.number + 1, named: Some(digest::truncate_digest(hash).into()) }
     }
 }
 
@@ -143,7 +143,7 @@ pub struct ListIndex {
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
-pub struct Heard {
+pub struct ReportRef {
     /// The agent that published the report.
     #[cbor(n(0), with = "cbor::node_id")]
     pub reporter: NodeId,
@@ -158,21 +158,21 @@ impl Statement for Report {
 
 impl Report {
     /// Returns true if the report's sizes and counters are within the limits that every honest agent observes.
-    pub(super) fn is_sound(&self) -> bool {
+    pub(super) fn is_within_limits(&self) -> bool {
         let fits = |group: &GroupReport| {
-            let own = group.index.is_given || group.index.value < LAST_NUMBER;
-            own && group.voters.len() <= MAX_VOTERS && group.generation.number < LAST_NUMBER
+            let own = group.index.is_given || group.index.value < SEQUENCE_NUMBER_LIMIT;
+            own && group.voters.len() <= MAX_VOTERS && group.generation.number < SEQUENCE_NUMBER_LIMIT
         };
         let starts = self.holds.as_ref().and_then(|holding| holding.starts);
         let is_counted = starts.is_none_or(|starts| starts <= Epoch::LAST.0);
-        self.number < LAST_NUMBER
+        self.number < SEQUENCE_NUMBER_LIMIT
             && is_counted
-            && self.consents.len() <= MAX_CONSENTS
+            && self.consents.len() <= MAX_OVERRIDE_REPLIES
             && self.group.as_ref().is_none_or(fits)
     }
 
     /// Returns the clusters that exist according to this report.
-    pub(super) fn claims(&self) -> impl Iterator<Item = ClusterId> {
+    pub(super) fn claimed_clusters(&self) -> impl Iterator<Item = ClusterId> {
         let held = self.holds.as_ref().map(|holding| holding.cluster_id);
         let group = self.group.as_ref().map(|group| group.cluster_id);
         held.into_iter().chain(group)
@@ -181,8 +181,8 @@ impl Report {
 
 impl GroupReport {
     /// True if both lists name the same voters, in any order.
-    pub(super) fn names_the_same(&self, other: &Self) -> bool {
-        let is_in = |voter: &Voter, list: &[Voter]| list.iter().any(|other| other.names_the_same(voter));
+    pub(super) fn has_same_voters(&self, other: &Self) -> bool {
+        let is_in = |voter: &Voter, list: &[Voter]| list.iter().any(|other| other.is_same_voter(voter));
         self.voters.len() == other.voters.len() && self.voters.iter().all(|voter| is_in(voter, &other.voters))
     }
 }

@@ -10,12 +10,12 @@ use std::{collections::BTreeSet, time::Instant};
 use super::{
     advice::Decision,
     cluster::{Cluster, Voter},
-    decision::Outcome,
+    decision::DecisionOutcome,
     founding::ClusterId,
-    listing::Listing,
+    listing::DisplayList,
     reason::Reason,
-    record::FoundingRecord,
-    situation::Situation,
+    record::BootstrapRecord,
+    situation::DecisionInputs,
 };
 use crate::node::NodeId;
 
@@ -45,27 +45,27 @@ pub(super) struct RollbackGuard {
 }
 
 /// The voters whose agents have not answered the rollback check yet.
-struct Missing<'a> {
+struct UnansweredVoters<'a> {
     voters: Vec<&'a Voter>,
     /// Number of those voters whose agents must answer.
     need: usize,
 }
 
 impl RollbackGuard {
-    pub(super) fn new(record: &FoundingRecord) -> Self {
+    pub(super) fn new(record: &BootstrapRecord) -> Self {
         Self {
             answered: BTreeSet::new(),
             checked: BTreeSet::new(),
             open: BTreeSet::new(),
             accepted_at_start: record.accepted_id(),
-            progress_at_start: progress(record),
+            progress_at_start: recorded_progress(record),
             retry_at: None,
             retry_factor: 1,
         }
     }
 
     /// Records that an agent has answered a request of this process.
-    pub(super) fn note_answer(&mut self, from: NodeId) {
+    pub(super) fn record_response(&mut self, from: NodeId) {
         if self.answered.len() >= MAX_ANSWERED {
             self.answered.clear();
         }
@@ -78,7 +78,7 @@ impl RollbackGuard {
     }
 
     /// Records that everything learned so far is on disk.
-    pub(super) fn note_durable(&mut self) {
+    pub(super) fn mark_durable(&mut self) {
         self.open.clone_from(&self.checked);
     }
 
@@ -86,10 +86,10 @@ impl RollbackGuard {
     pub(super) fn is_waiting(
         &self,
         cluster: &Cluster,
-        record: &FoundingRecord,
-        situation: &Situation,
+        record: &BootstrapRecord,
+        inputs: &DecisionInputs,
     ) -> bool {
-        !self.checked.contains(&cluster.id) && applies(cluster, record, situation)
+        !self.checked.contains(&cluster.id) && guard_applies(cluster, record, inputs)
     }
 
     /// Returns the time at which [`Self::advance`] has requests to repeat.
@@ -101,8 +101,8 @@ impl RollbackGuard {
     pub(super) fn advance(
         &mut self,
         cluster: Option<&Cluster>,
-        record: &FoundingRecord,
-        situation: &Situation,
+        record: &BootstrapRecord,
+        inputs: &DecisionInputs,
         now: Instant,
     ) -> Vec<NodeId> {
         let retry_at = self.retry_at.take().filter(|at| now < *at);
@@ -111,15 +111,15 @@ impl RollbackGuard {
         };
         // A cluster that this process voted to create has no history from before the process started.
         let is_new = record.accepted_id() == Some(cluster.id) && self.accepted_at_start != Some(cluster.id);
-        let missing = self.missing(cluster, record, situation);
+        let missing = self.missing(cluster, record, inputs);
         if is_new || missing.need == 0 {
             self.checked.insert(cluster.id);
             return Vec::new();
         }
-        let is_needed = cluster.has_voter(record.node_id()) || applies(cluster, record, situation);
-        let agents = missing.voters.iter().filter_map(|voter| agent_of(voter, cluster, situation));
-        let agents: Vec<NodeId> = agents.filter(|id| situation.is_in_view(*id)).collect();
-        if !is_needed || agents.is_empty() || situation.fault().is_some() {
+        let is_needed = cluster.has_voter(record.node_id()) || guard_applies(cluster, record, inputs);
+        let agents = missing.voters.iter().filter_map(|voter| agent_of(voter, cluster, inputs));
+        let agents: Vec<NodeId> = agents.filter(|id| inputs.is_in_view(*id)).collect();
+        if !is_needed || agents.is_empty() || inputs.fault().is_some() {
             return Vec::new();
         }
         if retry_at.is_some() {
@@ -127,21 +127,26 @@ impl RollbackGuard {
             return Vec::new();
         }
         self.retry_factor = (2 * self.retry_factor).min(MAX_RETRY_FACTOR);
-        self.retry_at = Some(now + self.retry_factor * situation.config().timing.retry);
+        self.retry_at = Some(now + self.retry_factor * inputs.config().timing.retry);
         agents
     }
 
     /// Replaces a decision that would start the server with `wait`, unless the guard is open.
-    pub(super) fn restrict(&self, outcome: &mut Outcome, saved: &FoundingRecord, situation: &Situation) {
+    pub(super) fn restrict(
+        &self,
+        outcome: &mut DecisionOutcome,
+        saved: &BootstrapRecord,
+        inputs: &DecisionInputs,
+    ) {
         let cluster = outcome.cluster.as_ref().filter(|_| outcome.decision.group().is_some());
-        if let Some(reason) = cluster.and_then(|cluster| self.reason(cluster, saved, situation)) {
+        if let Some(reason) = cluster.and_then(|cluster| self.reason(cluster, saved, inputs)) {
             outcome.decision = Decision::Wait { reasons: vec![reason] };
-            outcome.remarks.clear();
+            outcome.warnings.clear();
         }
     }
 
-    fn reason(&self, cluster: &Cluster, saved: &FoundingRecord, situation: &Situation) -> Option<Reason> {
-        if situation.server().is_none() && progress(saved) > self.progress_at_start {
+    fn reason(&self, cluster: &Cluster, saved: &BootstrapRecord, inputs: &DecisionInputs) -> Option<Reason> {
+        if inputs.server().is_none() && recorded_progress(saved) > self.progress_at_start {
             return Some(Reason::NotAdmitted {
                 why:
                     "this agent's state was rolled back, and the local server has not reported its data since"
@@ -150,13 +155,13 @@ impl RollbackGuard {
                     .into(),
             });
         }
-        if self.open.contains(&cluster.id) || !applies(cluster, saved, situation) {
+        if self.open.contains(&cluster.id) || !guard_applies(cluster, saved, inputs) {
             return None;
         }
-        if let Some(fault) = situation.fault() {
+        if let Some(fault) = inputs.fault() {
             return Some(fault.clone());
         }
-        let Missing { voters, need } = self.missing(cluster, saved, situation);
+        let UnansweredVoters { voters, need } = self.missing(cluster, saved, inputs);
         if need == 0 {
             return Some(Reason::Saving);
         }
@@ -164,7 +169,7 @@ impl RollbackGuard {
             why: format!(
                 "cannot rule out that this host was reverted to a snapshot until {need} more of these voters' agents \
                  answer ({})",
-                Listing(voters)
+                DisplayList(voters)
             ),
             remedy: "start those agents, or check the network and --retry-join; if they are permanently lost, see \
                      \"Rollback guard\" in docs/bootstrapping.md"
@@ -178,55 +183,57 @@ impl RollbackGuard {
     fn missing<'a>(
         &self,
         cluster: &'a Cluster,
-        record: &FoundingRecord,
-        situation: &Situation,
-    ) -> Missing<'a> {
+        record: &BootstrapRecord,
+        inputs: &DecisionInputs,
+    ) -> UnansweredVoters<'a> {
         let agents =
-            cluster.voters.iter().filter_map(|voter| Some((voter, agent_of(voter, cluster, situation)?)));
+            cluster.voters.iter().filter_map(|voter| Some((voter, agent_of(voter, cluster, inputs)?)));
         let mut agents: Vec<_> = agents.filter(|(_, id)| !record.knowledge.is_gone(*id)).collect();
         let minority = agents.len().saturating_sub(1) / 2;
         agents.retain(|(_, id)| *id != record.node_id() && !self.answered.contains(id));
         let mut need = agents.len().saturating_sub(minority);
         if need == 0 {
-            agents.retain(|(_, id)| situation.is_alive(*id));
+            agents.retain(|(_, id)| inputs.is_alive(*id));
             need = agents.len();
         }
-        Missing { voters: agents.into_iter().map(|(voter, _)| voter).collect(), need }
+        UnansweredVoters { voters: agents.into_iter().map(|(voter, _)| voter).collect(), need }
     }
 }
 
 /// Returns the agent that answers for a voter: its own, or a live one that has taken over its endpoints. Returns `None`
 /// if it has no agent.
-pub(super) fn agent_of(voter: &Voter, cluster: &Cluster, situation: &Situation) -> Option<NodeId> {
+pub(super) fn agent_of(voter: &Voter, cluster: &Cluster, inputs: &DecisionInputs) -> Option<NodeId> {
     // An agent that is a voter itself cannot answer for a second one, even if the two have swapped addresses.
     let successor = || {
-        let mut agents = situation.known_founders().into_iter().filter(|agent| {
+        let mut agents = inputs.known_nodes().into_iter().filter(|agent| {
             let is_announced = |(name, address)| agent.endpoints.get(name) == Some(address);
             !voter.endpoints.is_empty()
                 && voter.endpoints.iter().all(is_announced)
-                && situation.is_alive(agent.id)
+                && inputs.is_alive(agent.id)
         });
         agents.find(|agent| !cluster.has_voter(agent.id)).map(|agent| agent.id)
     };
     // An agent that is known only by its former id has not migrated, so it has no reports to remember.
-    voter.id.filter(|id| situation.is_alive(*id)).or_else(successor).or(voter.id.filter(|id| !id.is_legacy()))
+    voter.id.filter(|id| inputs.is_alive(*id)).or_else(successor).or(voter.id.filter(|id| !id.is_legacy()))
 }
 
 /// Returns true if the rollback guard applies, meaning that peers' responses could show that the local server must not
 /// start.
-fn applies(cluster: &Cluster, record: &FoundingRecord, situation: &Situation) -> bool {
-    match situation.server() {
-        None => progress(record).is_some(),
+fn guard_applies(cluster: &Cluster, record: &BootstrapRecord, inputs: &DecisionInputs) -> bool {
+    match inputs.server() {
+        None => recorded_progress(record).is_some(),
         // Without a counter, `exec` still has to learn whether its server was removed.
         Some(server) if server.has_state => server.starts.is_some() || server.once,
         // The snapshot may predate a voter's first start. A retried start request has already passed the guard.
         Some(_) => {
-            let is_retry = record.notes_of(cluster.id).is_some_and(|notes| situation.begins_again(notes));
+            let is_retry = record
+                .start_history(cluster.id)
+                .is_some_and(|history| inputs.is_repeated_start_request(history));
             cluster.has_voter(record.node_id()) && !is_retry
         }
     }
 }
 
-fn progress(record: &FoundingRecord) -> Option<u64> {
+fn recorded_progress(record: &BootstrapRecord) -> Option<u64> {
     Some(record.notes.as_ref()?.last_start.as_ref()?.number)
 }

@@ -146,7 +146,7 @@ impl EstablishedReport {
         for VoterReport { voter: reference, number } in &self.voters {
             let voter = reference.resolve(cluster, known)?;
             let voter = Voter { ordinal: number.or(voter.ordinal), ..voter };
-            if let Some((_, first)) = voters.iter().find(|(other, _)| other.names_the_same(&voter)) {
+            if let Some((_, first)) = voters.iter().find(|(other, _)| other.is_same_voter(&voter)) {
                 let (first, second) = ((*first).clone(), reference.clone());
                 return Err(ReportRefused::SameVoter { first, second });
             }
@@ -163,7 +163,8 @@ impl EstablishedReport {
 
 impl VoterRef {
     fn resolve(&self, cluster: &Cluster, known: &[&Founder]) -> Result<Voter, ReportRefused> {
-        let founders = || (1_u16..).zip(cluster.founding.iter().flat_map(|founding| founding.founders()));
+        let founders =
+            || (1_u16..).zip(cluster.founding.iter().flat_map(|initial_config| initial_config.founders()));
         // Gossip comes first: it knows the address of a founder that has moved since.
         let is_known = |id: NodeId| known.iter().any(|founder| founder.id == id);
         let gone = founders().map(|(_, founder)| founder).filter(|founder| !is_known(founder.id));

@@ -8,62 +8,63 @@ use std::{
 };
 
 use super::{
-    counted::Counted,
-    forgetting::Forgotten,
+    counted::Electorate,
+    forgetting::NodeTombstone,
     founding::{ClusterId, Founder},
-    word::Spoken,
+    word::DirectiveEffects,
 };
 use crate::node::{NodeId, Role};
 
 /// A snapshot of the peers and seed addresses known to gossip and the discovery providers. It replaces the previous
 /// snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Sightings {
+pub struct PeerView {
     /// The other nodes.
-    pub nodes: BTreeMap<NodeId, Sighting>,
+    pub nodes: BTreeMap<NodeId, PeerViewEntry>,
     /// The other servers that may cast a Paxos vote: alive, failed or departed, or known only as a seed address.
-    pub counted: Counted,
+    pub counted: Electorate,
     /// Number of addresses that the providers list, without this node's own.
     pub seeds: usize,
     /// Seed addresses that have not answered.
-    pub unanswered_seeds: BTreeMap<SocketAddr, Listed>,
+    pub unanswered_seeds: BTreeMap<SocketAddr, SeedListing>,
     /// True while some discovery provider has never answered, so that its addresses are unknown.
     pub unheard_providers: bool,
     /// Address of another agent that uses this node's id.
     pub duplicate: Option<SocketAddr>,
 }
 
-impl Sightings {
-    /// Adds to `counted` the forgotten nodes that still count, and removes those that are declared gone or whose votes are settled.
-    pub(super) fn discount(
+impl PeerView {
+    /// Adds to `electorate` the forgotten nodes that still count, and removes those that are declared gone or whose votes are settled.
+    pub(super) fn adjust_electorate(
         &self,
-        counted: &mut Counted,
+        electorate: &mut Electorate,
         me: NodeId,
-        spoken: &Spoken,
+        effects: &DirectiveEffects,
         settled: &BTreeSet<NodeId>,
-        forgotten: &BTreeMap<NodeId, Forgotten>,
+        forgotten: &BTreeMap<NodeId, NodeTombstone>,
     ) {
-        let Counted { ids, silent } = counted;
-        for Forgotten { id, last, .. } in forgotten.values().filter(|forgotten| forgotten.counts) {
+        let Electorate { ids, silent } = electorate;
+        for NodeTombstone { id, last, .. } in forgotten.values().filter(|forgotten| forgotten.counts) {
             let is_member = self.nodes.contains_key(id);
-            // Another node at the same address has replaced the forgotten one: see `Sightings::counted`.
+            // Another node at the same address has replaced the forgotten one: see `PeerView::counted`.
             let addr = last.map(|last| last.addr).filter(|addr| !ids.values().any(|other| other == addr));
             if let Some(addr) = addr.filter(|_| !is_member && *id != me) {
                 ids.insert(*id, addr);
             }
         }
-        let answers = |id: &NodeId| self.nodes.get(id).is_some_and(Sighting::is_alive);
+        let answers = |id: &NodeId| self.nodes.get(id).is_some_and(PeerViewEntry::is_alive);
         ids.retain(|id, addr| {
-            let is_gone = (spoken.gone.contains(id) || spoken.gone_addrs.contains(addr)) && !answers(id);
+            let is_gone =
+                (effects.gone_nodes.contains(id) || effects.gone_addrs.contains(addr)) && !answers(id);
             *id == me || !(is_gone || settled.contains(id))
         });
-        silent.retain(|addr| !spoken.gone_addrs.contains(addr));
+        silent.retain(|addr| !effects.gone_addrs.contains(addr));
     }
 }
 
 /// The origin of a seed address: since when it has been listed, and by which discovery providers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listed {
+pub struct SeedListing {
     /// Time since which the address has been listed.
     pub since: Instant,
     /// Names of the providers that list the address, for display. Shared because thousands of these entries are cloned
@@ -73,7 +74,7 @@ pub struct Listed {
 
 /// Another node, as gossip knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sighting {
+pub struct PeerViewEntry {
     /// The peer's entry for an initial configuration.
     pub founder: Founder,
     /// Its zone, such as a data centre.
@@ -84,9 +85,9 @@ pub struct Sighting {
     pub contact: Contact,
     /// The number of founders that the peer expects, if it advertises one.
     pub expect: Option<u16>,
-    /// Digest of the peer's `--founders` list, if it has one: see [`Terms::named_digest`].
+    /// Digest of the peer's `--founders` list, if it has one: see [`FounderExpectation::named_digest`].
     ///
-    /// [`Terms::named_digest`]: super::Terms::named_digest
+    /// [`FounderExpectation::named_digest`]: super::Terms::named_digest
     pub named: Option<u64>,
     /// The cluster id that the peer advertises.
     pub cluster_id: Option<ClusterId>,
@@ -118,7 +119,7 @@ pub enum Attestation {
     HoldsData,
 }
 
-impl Sighting {
+impl PeerViewEntry {
     /// Returns true if the peer is alive, by direct contact or according to other nodes.
     pub(super) fn is_alive(&self) -> bool {
         self.contact > Contact::Remembered

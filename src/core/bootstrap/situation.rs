@@ -8,180 +8,187 @@ use std::{
 
 use super::{
     acceptor::Participation,
-    admittance::{Admittance, Heard},
-    config::{Admission, Config, Entry},
-    counted::Counted,
-    forgetting::Forgotten,
+    admittance::{AdmissionStatus, AdmissionStatusCache},
+    config::{BootstrapPolicy, Config, ServerJoinMethod},
+    counted::Electorate,
+    forgetting::NodeTombstone,
     founding::{ClusterId, Founder},
-    look::SEEN_FOR,
+    look::SERVER_WAITING_TTL,
     message::Refusal,
-    notes::Notes,
-    operator::ServerSeen,
-    protocols::Protocols,
+    notes::StartHistory,
+    operator::LocalServerDataState,
+    protocols::ProtocolCheckResults,
     reason::Reason,
     server::{EstablishedReport, ServerReport},
-    sightings::{Attestation, Sighting, Sightings},
-    terms::Terms,
-    word::{Gone, Spoken},
+    sightings::{Attestation, PeerView, PeerViewEntry},
+    terms::FounderExpectation,
+    word::{DirectiveEffects, GoneTarget},
 };
 use crate::node::{Endpoints, NodeId, Role};
 
 /// Everything apart from the persistent record that this node's votes and decision depend on.
 #[derive(Debug, Clone)]
-pub(super) struct Situation {
+pub(super) struct DecisionInputs {
     config: Config,
-    founder: Founder,
-    sightings: Sightings,
-    protocols: Protocols,
+    own_entry: Founder,
+    peer_view: PeerView,
+    protocols: ProtocolCheckResults,
     /// The servers that may cast a Paxos vote, including this one.
-    counted: Counted,
+    electorate: Electorate,
     server: Option<ServerReport>,
     /// True while handling a report that the local server is about to be started.
-    begins: bool,
+    is_starting: bool,
     /// Time at which the local server last showed that it is waiting to start; `None` once it has been told to start.
-    waits_since: Option<Instant>,
+    last_waiting_at: Option<Instant>,
     /// Progress of the check that no founder's server has data.
-    looking: Looking,
+    empty_data_check: EmptyDataCheckStatus,
     /// The cluster that the local server last reported, if it differs from this agent's cluster.
     misreported: Option<ClusterId>,
     /// The local server's own voter list, kept for comparison with the list that the agents use.
     server_list: Option<EstablishedReport>,
     /// The latest admission status for the local server, from the leader's agent.
-    admittance: Heard,
+    admission_status: AdmissionStatusCache,
     /// The cluster that the local server must recover as its only voter. Cleared when the server next reports the
     /// cluster.
-    recovers: Option<ClusterId>,
+    recovering_cluster: Option<ClusterId>,
     /// The reason why the persistent state cannot be read, trusted or written.
     fault: Option<Reason>,
 }
 
 /// Progress of the check that no founder's server has data.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Looking {
+pub(super) struct EmptyDataCheckStatus {
     /// True if all founders had no data at the same moment during the local server's current wait.
     pub(super) has_passed: bool,
     /// True while another founder is running the check. The local server is not started meanwhile.
-    pub(super) is_held: bool,
+    pub(super) is_start_held: bool,
     /// Founders whose servers are not yet confirmed to have no data.
-    pub(super) unseen: Vec<NodeId>,
+    pub(super) unconfirmed: Vec<NodeId>,
 }
 
-impl Situation {
+impl DecisionInputs {
     pub(super) fn new(config: Config, id: NodeId) -> Self {
         let founder =
             Founder { id, name: config.name.clone(), addr: config.addr, endpoints: config.endpoints.clone() };
-        let mut situation = Self {
+        let mut inputs = Self {
             config,
-            founder,
-            sightings: Sightings::default(),
-            protocols: Protocols::default(),
-            counted: Counted::default(),
+            own_entry: founder,
+            peer_view: PeerView::default(),
+            protocols: ProtocolCheckResults::default(),
+            electorate: Electorate::default(),
             server: None,
-            begins: false,
-            waits_since: None,
-            looking: Looking::default(),
+            is_starting: false,
+            last_waiting_at: None,
+            empty_data_check: EmptyDataCheckStatus::default(),
             misreported: None,
             server_list: None,
-            admittance: Heard::default(),
-            recovers: None,
+            admission_status: AdmissionStatusCache::default(),
+            recovering_cluster: None,
             fault: None,
         };
-        situation.set_sightings(Sightings::default());
-        situation
+        inputs.set_peer_view(PeerView::default());
+        inputs
     }
 
     pub(super) fn config(&self) -> &Config {
         &self.config
     }
 
-    pub(super) fn set_terms(&mut self, terms: Option<Terms>) {
-        self.config.terms = terms;
+    pub(super) fn set_terms(&mut self, expectation: Option<FounderExpectation>) {
+        self.config.terms = expectation;
     }
 
     pub(super) fn announce(&mut self, endpoints: Endpoints, zone: Option<String>) {
-        self.founder.endpoints = endpoints;
+        self.own_entry.endpoints = endpoints;
         self.config.zone = zone;
     }
 
     /// Returns this node's entry for an initial configuration.
-    pub(super) fn founder(&self) -> &Founder {
-        &self.founder
+    pub(super) fn own_entry(&self) -> &Founder {
+        &self.own_entry
     }
 
-    pub(super) fn sightings(&self) -> &Sightings {
-        &self.sightings
+    pub(super) fn peer_view(&self) -> &PeerView {
+        &self.peer_view
     }
 
-    pub(super) fn protocols(&self) -> &Protocols {
+    pub(super) fn protocols(&self) -> &ProtocolCheckResults {
         &self.protocols
     }
 
-    pub(super) fn set_protocols(&mut self, protocols: Protocols) {
+    pub(super) fn set_protocols(&mut self, protocols: ProtocolCheckResults) {
         self.protocols = protocols;
     }
 
     /// Replaces the view of peers and seeds. This node is removed from the peers and added to the counted servers.
-    pub(super) fn set_sightings(&mut self, sightings: Sightings) {
-        self.sightings = sightings;
-        self.sightings.nodes.remove(&self.founder.id);
-        self.counted.clone_from(&self.sightings.counted);
-        self.counted.ids.insert(self.founder.id, self.founder.addr);
+    pub(super) fn set_peer_view(&mut self, peer_view: PeerView) {
+        self.peer_view = peer_view;
+        self.peer_view.nodes.remove(&self.own_entry.id);
+        self.electorate.clone_from(&self.peer_view.counted);
+        self.electorate.ids.insert(self.own_entry.id, self.own_entry.addr);
     }
 
     /// Adjusts the set of possible Paxos participants: forgotten nodes still count, while nodes declared gone and those
     /// in `settled` do not.
-    pub(super) fn discount(
+    pub(super) fn adjust_electorate(
         &mut self,
-        spoken: &Spoken,
+        effects: &DirectiveEffects,
         settled: &BTreeSet<NodeId>,
-        forgotten: &BTreeMap<NodeId, Forgotten>,
+        forgotten: &BTreeMap<NodeId, NodeTombstone>,
     ) {
-        self.sightings.discount(&mut self.counted, self.founder.id, spoken, settled, forgotten);
+        self.peer_view.adjust_electorate(
+            &mut self.electorate,
+            self.own_entry.id,
+            effects,
+            settled,
+            forgotten,
+        );
     }
 
     /// Returns true if the node `id` is alive according to gossip. A node whose address is now used by a newer node
     /// counts as dead, even before the failure detector notices.
     pub(super) fn is_alive(&self, id: NodeId) -> bool {
-        if id == self.founder.id {
+        if id == self.own_entry.id {
             return true;
         }
-        let Some(node) = self.sightings.nodes.get(&id).filter(|node| node.is_alive()) else { return false };
+        let Some(node) = self.peer_view.nodes.get(&id).filter(|node| node.is_alive()) else { return false };
         let addr = node.founder.addr;
-        let is_heir =
-            |(other, heir): (&NodeId, &Sighting)| *other > id && heir.is_alive() && heir.founder.addr == addr;
-        addr != self.founder.addr && !self.sightings.nodes.iter().any(is_heir)
+        let is_heir = |(other, heir): (&NodeId, &PeerViewEntry)| {
+            *other > id && heir.is_alive() && heir.founder.addr == addr
+        };
+        addr != self.own_entry.addr && !self.peer_view.nodes.iter().any(is_heir)
     }
 
     /// Returns true if a node declared gone is alive, or if a live node uses an address declared gone.
-    pub(super) fn answers(&self, gone: Gone) -> bool {
+    pub(super) fn is_responding(&self, gone: GoneTarget) -> bool {
         match gone {
-            Gone::Id(id) => self.is_in_view(id),
-            Gone::Addr(addr) => {
-                self.sightings.nodes.values().any(|node| node.is_alive() && node.founder.addr == addr)
+            GoneTarget::Id(id) => self.is_in_view(id),
+            GoneTarget::Addr(addr) => {
+                self.peer_view.nodes.values().any(|node| node.is_alive() && node.founder.addr == addr)
             }
         }
     }
 
     /// Returns true if gossip shows the peer `id` as alive.
     pub(super) fn is_in_view(&self, id: NodeId) -> bool {
-        self.sightings.nodes.get(&id).is_some_and(Sighting::is_alive)
+        self.peer_view.nodes.get(&id).is_some_and(PeerViewEntry::is_alive)
     }
 
     /// Returns a node's currently advertised name and addresses, or `None` for a peer that has advertised no endpoints.
     pub(super) fn announced(&self, id: NodeId) -> Option<&Founder> {
-        if id == self.founder.id {
-            return Some(&self.founder);
+        if id == self.own_entry.id {
+            return Some(&self.own_entry);
         }
-        let founder = self.sightings.nodes.get(&id).map(|node| &node.founder);
+        let founder = self.peer_view.nodes.get(&id).map(|node| &node.founder);
         founder.filter(|founder| !founder.endpoints.is_empty())
     }
 
     /// Returns a node's display name from gossip, or its id if the node is unknown.
     pub(super) fn name_of(&self, id: NodeId) -> String {
-        if id == self.founder.id {
-            return self.founder.name.to_string();
+        if id == self.own_entry.id {
+            return self.own_entry.name.to_string();
         }
-        self.sightings.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.founder.name.to_string())
+        self.peer_view.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.founder.name.to_string())
     }
 
     /// Returns the cluster that the local server last reported, if it differs from this agent's cluster.
@@ -205,38 +212,38 @@ impl Situation {
     }
 
     /// Returns the local server's admission status in this cluster, if one was received recently.
-    pub(super) fn admittance(&self, id: ClusterId) -> Option<&Admittance> {
-        self.admittance.about(id)
+    pub(super) fn admission_status(&self, id: ClusterId) -> Option<&AdmissionStatus> {
+        self.admission_status.for_cluster(id)
     }
 
     /// Stores an admission status received from the leader's agent.
-    pub(super) fn hear_admittance(&mut self, from: NodeId, word: Admittance, now: Instant) {
-        self.admittance.hear(from, word, now);
+    pub(super) fn set_admission_status(&mut self, from: NodeId, word: AdmissionStatus, now: Instant) {
+        self.admission_status.store(from, word, now);
     }
 
     /// Discards the stored admission status.
-    pub(super) fn spend_admittance(&mut self) {
-        self.admittance = Heard::default();
+    pub(super) fn clear_admission_status(&mut self) {
+        self.admission_status = AdmissionStatusCache::default();
     }
 
     /// Returns the cluster that the local server must recover as its only voter, if any.
-    pub(super) fn recovers(&self) -> Option<ClusterId> {
-        self.recovers
+    pub(super) fn recovering_cluster(&self) -> Option<ClusterId> {
+        self.recovering_cluster
     }
 
     /// Sets the cluster that the local server must recover as its only voter. `None` ends the recovery.
-    pub(super) fn set_recovers(&mut self, cluster_id: Option<ClusterId>) {
-        self.recovers = cluster_id;
+    pub(super) fn set_recovering_cluster(&mut self, cluster_id: Option<ClusterId>) {
+        self.recovering_cluster = cluster_id;
     }
 
     /// Returns the agent that sent the current admission status.
-    pub(super) fn admits(&self) -> Option<NodeId> {
-        self.admittance.from()
+    pub(super) fn admission_sender(&self) -> Option<NodeId> {
+        self.admission_status.sender()
     }
 
     /// Discards the admission status if it has expired. Otherwise returns its expiry time.
-    pub(super) fn end_admittance(&mut self, now: Instant) -> Option<Instant> {
-        self.admittance.end(now)
+    pub(super) fn expire_admission_status(&mut self, now: Instant) -> Option<Instant> {
+        self.admission_status.expire(now)
     }
 
     pub(super) fn server(&self) -> Option<&ServerReport> {
@@ -247,46 +254,49 @@ impl Situation {
         self.server = Some(report);
     }
 
-    pub(super) fn set_begins(&mut self, begins: bool) {
-        self.begins = begins;
+    pub(super) fn set_starting(&mut self, begins: bool) {
+        self.is_starting = begins;
     }
 
     /// Returns true if the server is repeating the start request that is already recorded. The first response was then
     /// lost, and nothing was started.
-    pub(super) fn begins_again(&self, notes: &Notes) -> bool {
+    pub(super) fn is_repeated_start_request(&self, history: &StartHistory) -> bool {
         let start = self.server.as_ref().and_then(|server| Some((&server.server_id, server.starts?)));
-        self.begins && start.is_some_and(|(server, number)| notes.start_of(server) == Some(number))
+        self.is_starting && start.is_some_and(|(server, number)| history.progress_of(server) == Some(number))
     }
 
     /// Records that the local server has just shown that it is waiting to start.
-    pub(super) fn note_wait(&mut self, now: Instant) {
-        self.waits_since = Some(now);
+    pub(super) fn record_waiting(&mut self, now: Instant) {
+        self.last_waiting_at = Some(now);
     }
 
     /// Records that the local server is no longer waiting: it was told to start, or has started.
     pub(super) fn end_wait(&mut self) {
-        self.waits_since = None;
+        self.last_waiting_at = None;
     }
 
     /// Returns true if the local server has no data and has recently shown that it is waiting to start.
-    pub(super) fn is_seen_blank(&self, now: Instant) -> bool {
-        let waits = self.waits_since.is_some_and(|since| now < since + SEEN_FOR);
+    pub(super) fn is_empty_and_waiting(&self, now: Instant) -> bool {
+        let waits = self.last_waiting_at.is_some_and(|since| now < since + SERVER_WAITING_TTL);
         waits && self.server.as_ref().is_some_and(|server| !server.has_state)
     }
 
     /// Returns the local server's state as needed to accept or refuse an operator override.
-    pub(super) fn server_seen(&self, now: Instant) -> ServerSeen {
-        ServerSeen { holds_data: self.server_holds_data(), is_seen_blank: self.is_seen_blank(now) }
+    pub(super) fn server_data_state(&self, now: Instant) -> LocalServerDataState {
+        LocalServerDataState {
+            holds_data: self.server_holds_data(),
+            is_empty_and_waiting: self.is_empty_and_waiting(now),
+        }
     }
 
     /// Returns the progress of the check that no founder's server has data.
-    pub(super) fn looking(&self) -> &Looking {
-        &self.looking
+    pub(super) fn empty_data_check(&self) -> &EmptyDataCheckStatus {
+        &self.empty_data_check
     }
 
     /// Stores the progress of the check that no founder's server has data.
-    pub(super) fn set_looking(&mut self, looking: Looking) {
-        self.looking = looking;
+    pub(super) fn set_empty_data_check(&mut self, looking: EmptyDataCheckStatus) {
+        self.empty_data_check = looking;
     }
 
     pub(super) fn fault(&self) -> Option<&Reason> {
@@ -299,44 +309,44 @@ impl Situation {
     }
 
     /// Records a write failure, unless the more serious fault of an unreadable record is already set.
-    pub(super) fn set_unsaved(&mut self, why: String) {
+    pub(super) fn set_save_failed(&mut self, why: String) {
         if !matches!(self.fault, Some(Reason::Fault { .. } | Reason::OldRecord)) {
             self.fault = Some(Reason::SaveFailed { why });
         }
     }
 
     /// Clears a write failure. Returns true if there was one.
-    pub(super) fn clear_unsaved(&mut self) -> bool {
+    pub(super) fn clear_save_failed(&mut self) -> bool {
         self.fault.take_if(|fault| matches!(fault, Reason::SaveFailed { .. })).is_some()
     }
 
     /// Returns the settings and state with which this node currently takes part in ballots.
     pub(super) fn participation(&self) -> Participation<'_> {
-        let terms = match (&self.config.terms, self.refusal()) {
+        let expectation = match (&self.config.terms, self.refusal()) {
             (_, Some(refusal)) => Err(refusal),
-            (Some(terms), None) => Ok(terms),
+            (Some(expectation), None) => Ok(expectation),
             (None, None) => Err(Refusal::NotTakingPart),
         };
         Participation {
             cluster_name: &self.config.cluster_name,
-            terms,
-            founder: &self.founder,
+            terms: expectation,
+            founder: &self.own_entry,
             zone: self.config.zone.as_deref(),
-            counted: &self.counted,
-            most: self.most_servers(),
+            electorate: &self.electorate,
+            server_limit: self.server_limit(),
         }
     }
 
     fn refusal(&self) -> Option<Refusal> {
-        if self.fault.is_some() || self.sightings.duplicate.is_some() {
+        if self.fault.is_some() || self.peer_view.duplicate.is_some() {
             Some(Refusal::Fault)
-        } else if self.config.role == Role::Observer || self.config.admission != Admission::Found {
+        } else if self.config.role == Role::Observer || self.config.admission != BootstrapPolicy::Found {
             Some(Refusal::NotTakingPart)
         } else if self.server_holds_data() {
             Some(Refusal::ServerHoldsData)
-        } else if self.too_many_servers().is_some() {
+        } else if self.exceeded_server_limit().is_some() {
             Some(Refusal::TooManyServers)
-        } else if self.protocols.forbid_voting(&self.counted) {
+        } else if self.protocols.forbid_voting(&self.electorate) {
             Some(Refusal::NotTakingPart)
         } else {
             None
@@ -344,10 +354,10 @@ impl Situation {
     }
 
     /// Returns the cluster id set with `--cluster-id`, the only cluster that this agent may join.
-    pub(super) fn pinned(&self) -> Option<ClusterId> {
+    pub(super) fn pinned_cluster(&self) -> Option<ClusterId> {
         match self.config.admission {
-            Admission::Only(id) => Some(id),
-            Admission::Found | Admission::JoinOnly => None,
+            BootstrapPolicy::Only(id) => Some(id),
+            BootstrapPolicy::Found | BootstrapPolicy::JoinOnly => None,
         }
     }
 
@@ -357,7 +367,8 @@ impl Situation {
 
     /// Returns true if the local server has no data and is of a kind that adds itself to the cluster when it starts.
     pub(super) fn is_newcomer(&self) -> bool {
-        self.config.entry == Entry::ByItself && self.server.as_ref().is_some_and(|server| !server.has_state)
+        self.config.entry == ServerJoinMethod::ByItself
+            && self.server.as_ref().is_some_and(|server| !server.has_state)
     }
 
     /// Returns whether the local server has reported having data.
@@ -370,33 +381,33 @@ impl Situation {
     }
 
     /// Returns the maximum number of servers for which quorums still overlap, or `None` if there is no limit.
-    fn most_servers(&self) -> Option<usize> {
+    fn server_limit(&self) -> Option<usize> {
         self.config.terms.as_ref()?.most_servers()
     }
 
     /// Returns the server limit if the number of counted servers exceeds it.
-    pub(super) fn too_many_servers(&self) -> Option<usize> {
-        self.most_servers().filter(|most| self.counted.len() > *most)
+    pub(super) fn exceeded_server_limit(&self) -> Option<usize> {
+        self.server_limit().filter(|max| self.electorate.len() > *max)
     }
 
     /// Returns the servers that may cast a Paxos vote, including this one.
-    pub(super) fn counted(&self) -> &Counted {
-        &self.counted
+    pub(super) fn electorate(&self) -> &Electorate {
+        &self.electorate
     }
 
     /// Returns the live peers that have the server role.
-    pub(super) fn alive_servers(&self) -> impl Iterator<Item = &Sighting> {
-        self.sightings.nodes.values().filter(|node| node.role == Role::Server && node.is_alive())
+    pub(super) fn alive_servers(&self) -> impl Iterator<Item = &PeerViewEntry> {
+        self.peer_view.nodes.values().filter(|node| node.role == Role::Server && node.is_alive())
     }
 
     /// Returns the id, name and addresses of every node known to gossip, including this one.
-    pub(super) fn known_founders(&self) -> Vec<&Founder> {
-        let others = self.sightings.nodes.values().map(|node| &node.founder);
-        others.chain([&self.founder]).collect()
+    pub(super) fn known_nodes(&self) -> Vec<&Founder> {
+        let others = self.peer_view.nodes.values().map(|node| &node.founder);
+        others.chain([&self.own_entry]).collect()
     }
 
     /// Returns the ids of all known peers, alive or not.
-    pub(super) fn others(&self) -> Vec<NodeId> {
-        self.sightings.nodes.keys().copied().collect()
+    pub(super) fn peer_ids(&self) -> Vec<NodeId> {
+        self.peer_view.nodes.keys().copied().collect()
     }
 }

@@ -12,10 +12,10 @@ use crate::node::PersonName;
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
-pub struct Speaker {
+pub struct Author {
     /// The name given in the request, which is not authenticated; `None` if there was none.
     #[n(0)]
-    pub by: Option<SpeakerName>,
+    pub by: Option<AuthorName>,
     /// Unix time in milliseconds, by the clock of the node where the directive was issued.
     #[n(1)]
     pub at_ms: u64,
@@ -25,12 +25,12 @@ pub struct Speaker {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(transparent)]
 #[cbor(transparent)]
-pub struct SpeakerName(#[cbor(n(0), with = "cbor::text")] pub PersonName);
+pub struct AuthorName(#[cbor(n(0), with = "cbor::text")] pub PersonName);
 
-impl std::fmt::Display for Speaker {
+impl std::fmt::Display for Author {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.by {
-            Some(SpeakerName(name)) => name.fmt(f),
+            Some(AuthorName(name)) => name.fmt(f),
             None => f.write_str("somebody"),
         }
     }

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    advice::Decision, certificate::Certificate, cluster::Cluster, offer::Offer, reason::Reason,
-    server::ServerReport, server_id::ServerId, word::Uttered,
+    advice::Decision, certificate::Certificate, cluster::Cluster, offer::OverrideProposal, reason::Reason,
+    server::ServerReport, server_id::ServerId, word::DirectiveSummary,
 };
 use crate::node::NodeId;
 
@@ -26,10 +26,10 @@ pub struct Status {
     /// Warnings that need attention but do not prevent the server from acting on the decision.
     pub remarks: Vec<Reason>,
     /// The known operator overrides, each with the founders that have not accepted it.
-    pub offers: Vec<Offer>,
+    pub offers: Vec<OverrideProposal>,
     /// The operator directives about clusters, and those that declare a node or address gone if it is not responding
     /// now.
-    pub words: Vec<Uttered>,
+    pub words: Vec<DirectiveSummary>,
     /// The agent of each server that holds data of the cluster.
     pub holders: BTreeMap<ServerId, NodeId>,
     /// The leader's agent, if it has recently sent an admission status for the local server.

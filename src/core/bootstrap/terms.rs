@@ -16,7 +16,7 @@ pub const MOST_FOUNDERS: usize = 64;
 /// equal, because quorums under different values need not overlap.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Terms {
+pub enum FounderExpectation {
     /// `--bootstrap-expect N`: any N servers may be the founders, and any N form a quorum.
     Count(NonZeroU16),
     /// `--founders`: exactly these servers are the founders, and a majority of them forms a quorum.
@@ -31,13 +31,13 @@ pub struct NamedFounders(BTreeSet<NodeId>);
 /// The error for a list of founders that is empty or too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a list of founders must name at least one server and at most {MOST_FOUNDERS}")]
-pub struct NoFounders;
+pub struct InvalidFounderCount;
 
 impl TryFrom<BTreeSet<NodeId>> for NamedFounders {
-    type Error = NoFounders;
-    fn try_from(ids: BTreeSet<NodeId>) -> Result<Self, NoFounders> {
+    type Error = InvalidFounderCount;
+    fn try_from(ids: BTreeSet<NodeId>) -> Result<Self, InvalidFounderCount> {
         let fits = (1..=MOST_FOUNDERS).contains(&ids.len());
-        if fits { Ok(Self(ids)) } else { Err(NoFounders) }
+        if fits { Ok(Self(ids)) } else { Err(InvalidFounderCount) }
     }
 }
 
@@ -54,7 +54,7 @@ impl NamedFounders {
     }
 }
 
-impl Terms {
+impl FounderExpectation {
     /// Returns the number of founders.
     pub fn expect(&self) -> usize {
         match self {
@@ -66,7 +66,7 @@ impl Terms {
     /// Returns the number of promises, and of accepts, that completes a ballot when a founder is unresponsive.
     ///
     /// With named founders, any two quorums overlap. With a count, they overlap as long as at most
-    /// [`Terms::most_servers`] servers take part.
+    /// [`FounderExpectation::most_servers`] servers take part.
     pub fn quorum(&self) -> usize {
         match self {
             Self::Count(_) => self.expect(),
@@ -89,7 +89,7 @@ impl Terms {
         let Self::Named(NamedFounders(ids)) = self else { return None };
         let mut hash = Sha256::new();
         ids.iter().for_each(|id| hash.update(id.as_bytes()));
-        Some(u64::from_be_bytes(digest::first(hash)))
+        Some(u64::from_be_bytes(digest::truncate_digest(hash)))
     }
 
     /// Returns true if the server `id` may vote: any server with `--bootstrap-expect`, and only a named one with
@@ -103,7 +103,7 @@ impl Terms {
 }
 
 /// Encoded as a map with one entry: key 0 for a count, or key 1 for a list of ids.
-impl<C> Encode<C> for Terms {
+impl<C> Encode<C> for FounderExpectation {
     fn encode<W: encode::Write>(
         &self,
         e: &mut Encoder<W>,
@@ -120,7 +120,7 @@ impl<C> Encode<C> for Terms {
     }
 }
 
-impl<'b, C> Decode<'b, C> for Terms {
+impl<'b, C> Decode<'b, C> for FounderExpectation {
     fn decode(d: &mut Decoder<'b>, context: &mut C) -> Result<Self, decode::Error> {
         if d.map()? != Some(1) {
             return Err(decode::Error::message("bootstrap settings must be a count or a list of founders"));

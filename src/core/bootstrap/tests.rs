@@ -20,7 +20,7 @@ use std::{
 use rand::{SeedableRng, rngs::StdRng};
 
 use super::{
-    fixture::{acceptance, counted, founder, id, key, name, proven, signed},
+    fixture::{acceptance, certify, electorate_of, founder, id, key, name, signed},
     *,
 };
 use crate::{node::Role, signing::Signed};
@@ -30,16 +30,16 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The state machine under test (server 0), with its simulated disk and clock.
 struct Host {
     machine: Bootstrap,
-    disk: FoundingRecord,
+    disk: BootstrapRecord,
     now: Instant,
 }
 
 fn config(expect: u16) -> Config {
-    Config { terms: expect.try_into().ok().map(Terms::Count), ..fixture::config(0) }
+    Config { terms: expect.try_into().ok().map(FounderExpectation::Count), ..fixture::config(0) }
 }
 
-fn sighting(server: usize) -> Sighting {
-    Sighting {
+fn peer_entry(server: usize) -> PeerViewEntry {
+    PeerViewEntry {
         founder: founder(server),
         zone: None,
         role: Role::Server,
@@ -53,61 +53,67 @@ fn sighting(server: usize) -> Sighting {
 }
 
 /// Returns a gossip view in which servers 1 to `others` are alive.
-fn sightings(others: usize) -> Sightings {
-    let nodes = (1..=others).map(|server| (id(server), sighting(server))).collect();
-    Sightings { nodes, counted: counted(others + 1), seeds: 2, ..Sightings::default() }
+fn view_with_peers(others: usize) -> PeerView {
+    let nodes = (1..=others).map(|server| (id(server), peer_entry(server))).collect();
+    PeerView { nodes, counted: electorate_of(others + 1), seeds: 2, ..PeerView::default() }
 }
 
-/// Returns a gossip view of servers 1 to `others`, which all advertise the same `--founders` list as `terms`.
-fn sightings_of(others: usize, terms: &Terms) -> Sightings {
-    let mut sightings = sightings(others);
-    sightings.nodes.values_mut().for_each(|node| node.named = terms.named_digest());
-    sightings
+/// Returns a gossip view of servers 1 to `others`, which all advertise the same `--founders` list as `expectation`.
+fn view_with_named_founders(others: usize, expectation: &FounderExpectation) -> PeerView {
+    let mut peer_view = view_with_peers(others);
+    peer_view.nodes.values_mut().for_each(|node| node.named = expectation.named_digest());
+    peer_view
 }
 
-fn founding(founders: impl IntoIterator<Item = usize>, round: u64) -> Founding {
+fn initial_config_of(founders: impl IntoIterator<Item = usize>, round: u64) -> InitialConfig {
     let ballot = Ballot { round, node: id(1) };
-    Founding::new(&name(), ballot, founders.into_iter().map(founder).collect(), None)
+    InitialConfig::new(&name(), ballot, founders.into_iter().map(founder).collect(), None)
 }
 
 /// Returns a message that announces a certified initial configuration.
-fn founded(founding: &Founding) -> Body {
-    let foundings = [(founding.id(), proven(founding))].into();
-    Body::Known(Box::new(Knowledge { foundings, ..Knowledge::default() }))
+fn config_push(initial_config: &InitialConfig) -> Body {
+    let certificates = [(initial_config.id(), certify(initial_config))].into();
+    Body::Known(Box::new(ReplicatedState { foundings: certificates, ..ReplicatedState::default() }))
 }
 
 /// Returns a message that announces a three-founder configuration, certified by the given servers.
-fn founded_by(founding: &Founding, servers: [usize; 3]) -> Body {
-    let terms = Terms::Count(3.try_into().unwrap());
-    let accepted = servers.map(|server| acceptance(server, founding.ballot(), &terms, founding));
-    let foundings = [(founding.id(), Certificate::new(founding.clone(), accepted).unwrap())].into();
-    Body::Known(Box::new(Knowledge { foundings, ..Knowledge::default() }))
+fn config_push_signed_by(initial_config: &InitialConfig, servers: [usize; 3]) -> Body {
+    let expectation = FounderExpectation::Count(3.try_into().unwrap());
+    let accepted =
+        servers.map(|server| acceptance(server, initial_config.ballot(), &expectation, initial_config));
+    let certificates =
+        [(initial_config.id(), Certificate::new(initial_config.clone(), accepted).unwrap())].into();
+    Body::Known(Box::new(ReplicatedState { foundings: certificates, ..ReplicatedState::default() }))
 }
 
 /// Returns a message with `reporter`'s signed report of its server's cluster.
-fn reported(reporter: usize, number: u64, group: GroupReport) -> Body {
-    told(reporter, Report { number, group: Some(group), ..Report::default() })
+fn group_report_push(reporter: usize, number: u64, group: GroupReport) -> Body {
+    report_push(reporter, Report { number, group: Some(group), ..Report::default() })
 }
 
 /// Returns a message that carries `report`, signed by `reporter`.
-fn told(reporter: usize, report: Report) -> Body {
+fn report_push(reporter: usize, report: Report) -> Body {
     let reports = [(id(reporter), signed(reporter, report))].into();
-    Body::Known(Box::new(Knowledge { reports, ..Knowledge::default() }))
+    Body::Known(Box::new(ReplicatedState { reports, ..ReplicatedState::default() }))
 }
 
 /// Returns an anonymous author for an operator directive.
-fn nobody() -> Speaker {
-    Speaker::default()
+fn anonymous_author() -> Author {
+    Author::default()
 }
 
 /// Returns signed statements in which these servers retire their node ids.
 fn retired_ids<const N: usize>(servers: [usize; N]) -> BTreeMap<NodeId, Signed<Retirement>> {
-    servers.map(|server| (id(server), signed(server, Retirement { id: id(server), by: nobody() }))).into()
+    servers
+        .map(|server| (id(server), signed(server, Retirement { id: id(server), by: anonymous_author() })))
+        .into()
 }
 
 /// Returns a server's `Accepted` message for a configuration, with `--bootstrap-expect 3`.
-fn accepted(server: usize, ballot: Ballot, founding: &Founding) -> Body {
-    Body::Accepted(acceptance(server, ballot, &Terms::Count(3.try_into().unwrap()), founding).into())
+fn accepted(server: usize, ballot: Ballot, initial_config: &InitialConfig) -> Body {
+    Body::Accepted(
+        acceptance(server, ballot, &FounderExpectation::Count(3.try_into().unwrap()), initial_config).into(),
+    )
 }
 
 /// Returns a cluster report that lists these servers as voters at configuration index `index`.
@@ -119,22 +125,26 @@ fn group(cluster_id: ClusterId, index: u64, voters: impl IntoIterator<Item = usi
         index,
         voters: voters.into_iter().map(voter).collect(),
         heard: None,
-        generation: Generation::default(),
+        generation: VoterListGeneration::default(),
         highest_number: None,
     }
 }
 
 fn prepare(round: u64, expect: u16) -> Prepare {
     let ballot = Ballot { round, node: id(1) };
-    Prepare { ballot, terms: Terms::Count(expect.try_into().unwrap()), counted: counted(3) }
+    Prepare {
+        ballot,
+        terms: FounderExpectation::Count(expect.try_into().unwrap()),
+        counted: electorate_of(3),
+    }
 }
 
-fn blank_server(server_id: &str) -> ServerReport {
+fn empty_server(server_id: &str) -> ServerReport {
     ServerReport::blank(server_id.to_owned().try_into().unwrap())
 }
 
 fn server_with_data(server_id: &str) -> ServerReport {
-    ServerReport { has_state: true, ..blank_server(server_id) }
+    ServerReport { has_state: true, ..empty_server(server_id) }
 }
 
 fn report(cluster_id: ClusterId, config_index: u64, voters: &[VoterRef]) -> EstablishedReport {
@@ -150,10 +160,10 @@ fn report(cluster_id: ClusterId, config_index: u64, voters: &[VoterRef]) -> Esta
 
 impl Host {
     fn new(config: Config) -> Self {
-        Self::restarted(config, FoundingRecord::blank(key(0)))
+        Self::restarted(config, BootstrapRecord::blank(key(0)))
     }
 
-    fn restarted(config: Config, disk: FoundingRecord) -> Self {
+    fn restarted(config: Config, disk: BootstrapRecord) -> Self {
         #[expect(clippy::disallowed_methods, reason = "some instant to start from; only differences matter")]
         let now = Instant::now();
         let machine = Bootstrap::new(config, disk.clone(), now, StdRng::seed_from_u64(7));
@@ -161,9 +171,9 @@ impl Host {
     }
 
     /// Creates a host that has already learnt the given initial configuration.
-    fn knowing(config: Config, founding: &Founding) -> Self {
+    fn with_initial_config(config: Config, initial_config: &InitialConfig) -> Self {
         let mut host = Self::new(config);
-        host.hear(1, founded(founding));
+        host.receive(1, config_push(initial_config));
         host
     }
 
@@ -177,7 +187,7 @@ impl Host {
             .collect()
     }
 
-    fn hear(&mut self, from: usize, body: Body) -> Vec<(NodeId, Body)> {
+    fn receive(&mut self, from: usize, body: Body) -> Vec<(NodeId, Body)> {
         let message = Message { cluster_name: name(), body };
         self.machine.handle_message(id(from), &message, self.now);
         let said = self.drain();
@@ -192,22 +202,25 @@ impl Host {
             }
         };
         match (&message.body, said.iter().find_map(is_ask)) {
-            (Body::Known(knowledge), Some(number)) => {
-                let answer = Answer { number, knowledge: (**knowledge).clone() };
-                self.hear(from, Body::Answer(Box::new(answer)))
+            (Body::Known(state), Some(number)) => {
+                let response = ReplicatedStateResponse { number, knowledge: (**state).clone() };
+                self.receive(from, Body::Answer(Box::new(response)))
             }
             _ => said,
         }
     }
 
     /// Satisfies the rollback guard with an empty response from one peer.
-    fn pass_guard(&mut self) {
-        let number = self.machine.pace.number_question(id(1));
-        self.hear(1, Body::Answer(Box::new(Answer { number, knowledge: Knowledge::default() })));
+    fn pass_rollback_guard(&mut self) {
+        let number = self.machine.timers.state_request_nonce(id(1));
+        self.receive(
+            1,
+            Body::Answer(Box::new(ReplicatedStateResponse { number, knowledge: ReplicatedState::default() })),
+        );
     }
 
-    fn see(&mut self, sightings: Sightings) -> Vec<(NodeId, Body)> {
-        self.machine.handle_sightings(sightings, self.now);
+    fn set_peer_view(&mut self, peer_view: PeerView) -> Vec<(NodeId, Body)> {
+        self.machine.handle_sightings(peer_view, self.now);
         self.drain()
     }
 
@@ -244,7 +257,7 @@ impl Host {
 }
 
 /// Returns the ballot of the first `Prepare` among the sent messages.
-fn prepared(said: &[(NodeId, Body)]) -> Ballot {
+fn first_prepare_ballot(said: &[(NodeId, Body)]) -> Ballot {
     let ballot = said.iter().find_map(|(_, body)| {
         let Body::Prepare(prepare) = body else { return None };
         Some(prepare.ballot)
@@ -252,12 +265,13 @@ fn prepared(said: &[(NodeId, Body)]) -> Ballot {
     ballot.unwrap_or_else(|| panic!("no ballot in {said:?}"))
 }
 
-fn promise(server: usize, ballot: Ballot, accepted: Option<(Ballot, &Founding)>) -> Body {
-    let accepted = accepted.map(|(ballot, founding)| AcceptedBefore { ballot, founding: founding.clone() });
+fn promise(server: usize, ballot: Ballot, accepted: Option<(Ballot, &InitialConfig)>) -> Body {
+    let accepted =
+        accepted.map(|(ballot, initial_config)| AcceptedBefore { ballot, founding: initial_config.clone() });
     Body::Promise(Box::new(Promise { ballot, accepted, founder: founder(server), zone: None }))
 }
 
-fn accepts(said: &[(NodeId, Body)]) -> Vec<(NodeId, Founding)> {
+fn accepts(said: &[(NodeId, Body)]) -> Vec<(NodeId, InitialConfig)> {
     let accept = |(to, body): &(NodeId, Body)| {
         let Body::Accept(accept) = body else { return None };
         Some((*to, accept.founding.clone()))
@@ -266,6 +280,6 @@ fn accepts(said: &[(NodeId, Body)]) -> Vec<(NodeId, Founding)> {
 }
 
 /// Returns a message that announces the host's entire replicated state.
-fn known(host: &Host) -> Body {
+fn full_state_push(host: &Host) -> Body {
     Body::Known(Box::new(host.disk.knowledge.clone()))
 }

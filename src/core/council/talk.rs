@@ -6,68 +6,68 @@
 use minicbor::{Decode, Encode};
 
 use crate::{
-    admission::Beside,
-    bootstrap::{Admittance, cbor},
+    admission::AgentServerState,
+    bootstrap::{AdmissionStatus, cbor},
     membership::Reach,
     node::NodeId,
 };
 
 /// A membership RPC message. Its sender signs it.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(super) enum Talk {
+pub(super) enum MembershipRpcMessage {
     /// Request for a status report.
     #[n(0)]
-    Question(#[n(0)] Question),
+    SurveyRequest(#[n(0)] SurveyRequest),
     /// Response with a status report.
     #[n(1)]
-    Answer(#[n(0)] Answer),
+    SurveyResponse(#[n(0)] SurveyResponse),
     /// Notification that tells an agent the membership status of its server.
     #[n(2)]
-    Word(#[n(0)] Box<Admittance>),
+    AdmissionStatus(#[n(0)] Box<AdmissionStatus>),
     /// An operator's membership change request, forwarded to the leader's agent.
     #[n(3)]
-    Wish(#[n(0)] Wish),
+    ChangeRequest(#[n(0)] ChangeRequest),
     /// Response to a membership change request.
     #[n(4)]
-    Outcome(#[n(0)] Outcome),
+    ChangeResponse(#[n(0)] ChangeResponse),
 }
 
 /// A request for an agent's status report.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
-pub(super) struct Question {
+pub(super) struct SurveyRequest {
     /// Random request id, chosen by the sender.
     #[n(0)]
-    pub(super) number: u64,
+    pub(super) request_id: u64,
     /// Nodes whose liveness the response should report.
     #[n(1)]
-    pub(super) about: Vec<About>,
+    pub(super) about: Vec<CborNodeId>,
 }
 
 /// A node id, wrapped so that it can be encoded as a CBOR list element.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(transparent)]
-pub(super) struct About(#[cbor(n(0), with = "cbor::node_id")] pub(super) NodeId);
+pub(super) struct CborNodeId(#[cbor(n(0), with = "cbor::node_id")] pub(super) NodeId);
 
 /// The response to a status request.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
-pub(super) struct Answer {
+pub(super) struct SurveyResponse {
     /// Id of the request being answered.
     #[n(0)]
-    pub(super) number: u64,
+    pub(super) request_id: u64,
     /// The responding agent's status report.
     #[n(1)]
-    pub(super) account: Account,
+    pub(super) report: AgentStatusReport,
 }
 
 /// An agent's report on the current state of its server and its view of other nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
-pub struct Account {
+pub struct AgentStatusReport {
     /// State of the agent's local server.
     #[n(0)]
-    pub server: State,
+    pub server: ReportedServerState,
     /// Last log index applied by the agent's server, or `None` if the server is not responding.
     #[n(1)]
     pub applied: Option<u64>,
@@ -76,16 +76,16 @@ pub struct Account {
     pub number: Option<u16>,
     /// The requested nodes that are not active in the agent's gossip view.
     #[n(3)]
-    pub(super) away: Vec<About>,
+    pub(super) inactive: Vec<CborNodeId>,
     /// Probe results for the requested nodes that are active in the agent's gossip view.
     #[n(4)]
-    pub ways: Vec<Way>,
+    pub ways: Vec<ProbedPath>,
 }
 
 /// Reachability of one agent from another, according to the last probe.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
-pub struct Way {
+pub struct ProbedPath {
     /// The probed agent.
     #[cbor(n(0), with = "cbor::node_id")]
     pub to: NodeId,
@@ -97,22 +97,22 @@ pub struct Way {
     pub rtt_us: Option<u64>,
 }
 
-impl Account {
+impl AgentStatusReport {
     /// Creates a status report with no information about other nodes.
-    pub fn of(server: State, number: Option<u16>) -> Self {
+    pub fn of(server: ReportedServerState, number: Option<u16>) -> Self {
         Self { server, number, ..Self::default() }
     }
 
     /// Returns true if the reporting agent sees `node` as inactive.
     pub fn has_away(&self, node: NodeId) -> bool {
-        self.away.contains(&About(node))
+        self.inactive.contains(&CborNodeId(node))
     }
 }
 
 /// State of a server, as reported by its agent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
-pub enum State {
+pub enum ReportedServerState {
     /// The state is unknown, or the server has no data and no launcher is waiting to start it.
     #[n(0)]
     #[default]
@@ -128,13 +128,13 @@ pub enum State {
     Lost,
 }
 
-impl From<State> for Beside {
-    fn from(state: State) -> Self {
+impl From<ReportedServerState> for AgentServerState {
+    fn from(state: ReportedServerState) -> Self {
         match state {
-            State::Unknown => Self::Unknown,
-            State::Waiting => Self::Waiting,
-            State::Begun => Self::Begun,
-            State::Lost => Self::Lost,
+            ReportedServerState::Unknown => Self::Unknown,
+            ReportedServerState::Waiting => Self::Waiting,
+            ReportedServerState::Begun => Self::Begun,
+            ReportedServerState::Lost => Self::Lost,
         }
     }
 }
@@ -142,13 +142,13 @@ impl From<State> for Beside {
 /// An operator's membership change request, forwarded from the agent that received it to the leader's agent.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
-pub struct Wish {
+pub struct ChangeRequest {
     /// Random request id, chosen by the forwarding agent.
     #[n(0)]
-    pub(super) number: u64,
+    pub(super) request_id: u64,
     /// The requested operation.
     #[n(1)]
-    pub verb: Verb,
+    pub verb: ChangeOperation,
     /// Id or name of the agent or member to change.
     #[n(2)]
     pub node: String,
@@ -160,7 +160,7 @@ pub struct Wish {
 /// The operation in a membership change request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
-pub enum Verb {
+pub enum ChangeOperation {
     /// Make the server a voter.
     #[n(0)]
     Add,
@@ -175,13 +175,13 @@ pub enum Verb {
 /// The response to a membership change request, as sent to the requesting agent.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
-pub struct Outcome {
+pub struct ChangeResponse {
     /// Id of the request being answered.
     #[n(0)]
-    pub(super) number: u64,
+    pub(super) request_id: u64,
     /// The kind of result.
     #[n(1)]
-    pub verdict: Verdict,
+    pub verdict: ChangeResultKind,
     /// Human-readable description of the plan, the applied step, or the reason for waiting or refusing.
     #[n(2)]
     pub text: String,
@@ -193,28 +193,34 @@ pub struct Outcome {
     pub newcomer: Option<String>,
 }
 
-impl Outcome {
+impl ChangeResponse {
     /// Builds the response to a request submitted directly at the leader's agent. Tickets are not checked in that case,
     /// so a plan gets a placeholder.
-    pub fn here(Granted { verdict, text, newcomer }: Granted) -> Self {
-        Self { number: 0, verdict, text, ticket: (verdict == Verdict::Plan).then_some(0), newcomer }
+    pub fn here(ChangeResult { verdict, text, newcomer: joiner }: ChangeResult) -> Self {
+        Self {
+            request_id: 0,
+            verdict,
+            text,
+            ticket: (verdict == ChangeResultKind::Plan).then_some(0),
+            newcomer: joiner,
+        }
     }
 }
 
 /// Result of processing a membership change request, before the request id and ticket are attached.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Granted {
+pub struct ChangeResult {
     /// The kind of result.
-    pub verdict: Verdict,
+    pub verdict: ChangeResultKind,
     /// Human-readable description of the result.
     pub text: String,
     /// Node id of the agent whose server must be added next, if any.
     pub newcomer: Option<String>,
 }
 
-impl Granted {
+impl ChangeResult {
     /// Returns a function that builds a result of the given kind from its description.
-    pub fn of(verdict: Verdict) -> impl Fn(String) -> Self {
+    pub fn of(verdict: ChangeResultKind) -> impl Fn(String) -> Self {
         move |text| Self { verdict, text, newcomer: None }
     }
 }
@@ -222,7 +228,7 @@ impl Granted {
 /// The kind of result that a membership change request produced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
-pub enum Verdict {
+pub enum ChangeResultKind {
     /// The cluster is already in the requested state.
     #[n(0)]
     Done,
@@ -240,14 +246,14 @@ pub enum Verdict {
     Refused,
 }
 
-impl Talk {
+impl MembershipRpcMessage {
     /// Decodes a message. Returns `None` if the bytes are not a valid membership RPC message.
-    pub(super) fn read(bytes: &[u8]) -> Option<Self> {
+    pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         minicbor::decode(bytes).ok()
     }
 
     /// Encodes the message as CBOR.
-    pub(super) fn write(&self) -> Vec<u8> {
+    pub(super) fn to_bytes(&self) -> Vec<u8> {
         minicbor::to_vec(self).expect("writing to a vector cannot fail")
     }
 }

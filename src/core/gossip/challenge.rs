@@ -13,12 +13,12 @@ use rand::{RngExt as _, rngs::StdRng};
 use super::peer::{Peer, SOCKET_LEN, get_peer, put_peer, socket_bytes};
 use crate::{
     node::ClusterName,
-    signing::{Domain, NodeKey, Seal},
+    signing::{Domain, NodeKey, SignatureWithKey},
 };
 
 /// Maximum number of pending challenges. A limit is needed because any peer can claim that this node's id is in use
 /// elsewhere.
-const MAX_OPEN: usize = 8;
+const MAX_PENDING_CHALLENGES: usize = 8;
 /// Length of the nonce in bytes.
 const NONCE_LEN: usize = 16;
 
@@ -38,18 +38,18 @@ pub(super) struct Challenge {
     dialled: ByteArray<SOCKET_LEN>,
     /// Encoded identity and generation of the challenger.
     #[n(3)]
-    life: ByteVec,
+    identity: ByteVec,
     #[n(4)]
-    seal: Seal,
+    seal: SignatureWithKey,
 }
 
 /// The response to a challenge, signed with the responder's node key.
 #[derive(Debug, Encode, Decode)]
 #[cbor(map)]
-pub(super) struct Proof {
+pub(super) struct ChallengeProof {
     /// Encoded identity and generation of the responder.
     #[n(0)]
-    life: ByteVec,
+    identity: ByteVec,
     /// Random instance id of the responding process.
     #[n(1)]
     instance: u64,
@@ -57,14 +57,14 @@ pub(super) struct Proof {
     #[n(2)]
     has_stopped: bool,
     #[n(3)]
-    seal: Seal,
+    seal: SignatureWithKey,
 }
 
 /// A process that has proven that it holds this node's key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Twin {
+pub(super) struct DuplicateProcess {
     /// The process's identity and generation.
-    pub(super) life: Peer,
+    pub(super) peer: Peer,
     /// The process's random instance id.
     pub(super) instance: u64,
     /// True if the process has stopped gossiping.
@@ -73,32 +73,32 @@ pub(super) struct Twin {
 
 /// The process that sent a challenge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Asker {
+pub(super) enum Challenger {
     /// This process, which has dialled itself.
     Myself,
     /// Another process with the same node key, and its identity.
-    Twin(Peer),
+    Duplicate(Peer),
 }
 
 /// The outcome of a challenge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum ChallengeOutcome {
     /// Another process responded and proved that it holds this node's key.
-    Twin(Twin),
+    Duplicate(DuplicateProcess),
     /// The challenged address leads to this process.
     Myself,
     /// No valid proof was received.
-    Nobody,
+    Unproven,
 }
 
 /// Pending challenges, by target address.
 #[derive(Debug, Default)]
-pub(super) struct Challenges {
-    open: BTreeMap<SocketAddr, Open>,
+pub(super) struct PendingChallenges {
+    pending: BTreeMap<SocketAddr, PendingChallenge>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct PendingChallenge {
     challenge: Challenge,
     /// True once this process has received the challenge itself.
     arrived: bool,
@@ -111,26 +111,31 @@ impl Challenge {
         (nonce, to): ([u8; NONCE_LEN], SocketAddr),
         (life, instance): (Peer, u64),
     ) -> Self {
-        let (life, dialled) = (life_bytes(&life).into(), socket_bytes(to).into());
-        let unsigned =
-            Self { nonce: nonce.into(), instance, dialled, life, seal: Seal::from_bytes(&[0; Seal::LEN]) };
-        let seal = key.seal(Domain::Challenge, cluster, &unsigned.content());
+        let (life, dialled) = (encode_identity(&life).into(), socket_bytes(to).into());
+        let unsigned = Self {
+            nonce: nonce.into(),
+            instance,
+            dialled,
+            identity: life,
+            seal: SignatureWithKey::from_bytes(&[0; SignatureWithKey::LEN]),
+        };
+        let seal = key.sign(Domain::Challenge, cluster, &unsigned.signed_bytes());
         Self { seal, ..unsigned }
     }
 
     /// Returns the signed bytes: nonce, challenger's instance id, dialled address and challenger's identity.
-    fn content(&self) -> Vec<u8> {
-        [&self.nonce[..], &self.instance.to_be_bytes(), &self.dialled[..], &self.life[..]].concat()
+    fn signed_bytes(&self) -> Vec<u8> {
+        [&self.nonce[..], &self.instance.to_be_bytes(), &self.dialled[..], &self.identity[..]].concat()
     }
 
     /// Returns the challenger's identity if the challenge is signed with this node's key.
-    pub(super) fn asker(&self, own: &NodeKey, cluster: &ClusterName) -> Option<Peer> {
-        let signer = self.seal.signer(Domain::Challenge, cluster, &self.content());
-        own_life(&self.life, own).filter(|_| signer == Ok(own.id()))
+    pub(super) fn challenger(&self, own: &NodeKey, cluster: &ClusterName) -> Option<Peer> {
+        let signer = self.seal.signer(Domain::Challenge, cluster, &self.signed_bytes());
+        decode_own_identity(&self.identity, own).filter(|_| signer == Ok(own.id()))
     }
 }
 
-impl Challenges {
+impl PendingChallenges {
     /// Creates a challenge for the process at `to`, or returns `None` if too many are pending. `me` is this process's
     /// identity and instance id.
     pub(super) fn begin(
@@ -140,17 +145,17 @@ impl Challenges {
         (own, cluster): (&NodeKey, &ClusterName),
         rng: &mut StdRng,
     ) -> Option<Challenge> {
-        if self.open.len() >= MAX_OPEN && !self.open.contains_key(&to) {
+        if self.pending.len() >= MAX_PENDING_CHALLENGES && !self.pending.contains_key(&to) {
             return None;
         }
         let challenge = Challenge::sign(own, cluster, (rng.random(), to), me);
-        self.open.insert(to, Open { challenge: challenge.clone(), arrived: false });
+        self.pending.insert(to, PendingChallenge { challenge: challenge.clone(), arrived: false });
         Some(challenge)
     }
 
     /// Records that this process has received a challenge. Returns true if this process also sent it.
-    pub(super) fn note_arrival(&mut self, challenge: &Challenge) -> bool {
-        let mine = self.open.values_mut().find(|open| open.challenge == *challenge);
+    pub(super) fn record_arrival(&mut self, challenge: &Challenge) -> bool {
+        let mine = self.pending.values_mut().find(|open| open.challenge == *challenge);
         mine.map(|open| open.arrived = true).is_some()
     }
 
@@ -158,51 +163,58 @@ impl Challenges {
     pub(super) fn end(
         &mut self,
         to: SocketAddr,
-        proof: Option<Proof>,
+        proof: Option<ChallengeProof>,
         own: &NodeKey,
         cluster: &ClusterName,
-    ) -> Outcome {
-        let Some(Open { challenge, arrived }) = self.open.remove(&to) else { return Outcome::Nobody };
+    ) -> ChallengeOutcome {
+        let Some(PendingChallenge { challenge, arrived }) = self.pending.remove(&to) else {
+            return ChallengeOutcome::Unproven;
+        };
         let twin = proof.and_then(|proof| proof.verify(&challenge, own, cluster));
         match twin {
-            Some(_) if arrived => Outcome::Myself,
-            Some(twin) => Outcome::Twin(twin),
-            None => Outcome::Nobody,
+            Some(_) if arrived => ChallengeOutcome::Myself,
+            Some(twin) => ChallengeOutcome::Duplicate(twin),
+            None => ChallengeOutcome::Unproven,
         }
     }
 }
 
-impl Proof {
-    /// Signs the response to a challenge. `twin` describes the responding process.
-    pub(super) fn sign(key: &NodeKey, cluster: &ClusterName, challenge: &Challenge, twin: &Twin) -> Self {
-        let life = life_bytes(&twin.life);
-        let seal = key.seal(Domain::Proof, cluster, &content(challenge, &life, twin));
-        Self { life: life.into(), instance: twin.instance, has_stopped: twin.has_stopped, seal }
+impl ChallengeProof {
+    /// Signs the response to a challenge. `duplicate_process` describes the responding process.
+    pub(super) fn sign(
+        key: &NodeKey,
+        cluster: &ClusterName,
+        challenge: &Challenge,
+        twin: &DuplicateProcess,
+    ) -> Self {
+        let life = encode_identity(&twin.peer);
+        let seal = key.sign(Domain::Proof, cluster, &content(challenge, &life, twin));
+        Self { identity: life.into(), instance: twin.instance, has_stopped: twin.has_stopped, seal }
     }
 
     /// Returns the responding process if the proof is signed with this node's key.
-    fn verify(self, challenge: &Challenge, own: &NodeKey, cluster: &ClusterName) -> Option<Twin> {
-        let Self { life: bytes, instance, has_stopped, seal } = self;
-        let twin = Twin { life: own_life(&bytes, own)?, instance, has_stopped };
+    fn verify(self, challenge: &Challenge, own: &NodeKey, cluster: &ClusterName) -> Option<DuplicateProcess> {
+        let Self { identity: bytes, instance, has_stopped, seal } = self;
+        let twin = DuplicateProcess { peer: decode_own_identity(&bytes, own)?, instance, has_stopped };
         let signer = seal.signer(Domain::Proof, cluster, &content(challenge, &bytes, &twin));
         (signer == Ok(own.id())).then_some(twin)
     }
 }
 
-fn life_bytes(life: &Peer) -> Vec<u8> {
+fn encode_identity(life: &Peer) -> Vec<u8> {
     let mut bytes = Vec::new();
     put_peer(life, &mut bytes);
     bytes
 }
 
 /// Decodes a peer identity, and returns it only if its node id belongs to the key `own`.
-fn own_life(mut bytes: &[u8], own: &NodeKey) -> Option<Peer> {
+fn decode_own_identity(mut bytes: &[u8], own: &NodeKey) -> Option<Peer> {
     get_peer(&mut bytes).ok().filter(|life| life.id == own.id())
 }
 
 /// Returns the bytes that a proof signs: nonce, dialled address, challenger's and responder's instance ids, stopped
 /// flag and responder's identity.
-fn content(challenge: &Challenge, life: &[u8], twin: &Twin) -> Vec<u8> {
+fn content(challenge: &Challenge, life: &[u8], twin: &DuplicateProcess) -> Vec<u8> {
     let Challenge { nonce, instance, dialled, .. } = challenge;
     let numbers = [instance.to_be_bytes(), twin.instance.to_be_bytes()].concat();
     [&nonce[..], &dialled[..], &numbers, &[u8::from(twin.has_stopped)], life].concat()
@@ -218,9 +230,9 @@ mod tests {
     };
     use crate::signing::fixture::key;
 
-    fn twin(number: u8) -> Twin {
-        Twin {
-            life: Peer::new(key(1).id(), peer(number).addr(), peer(1).epoch(), 0),
+    fn duplicate_process(number: u8) -> DuplicateProcess {
+        DuplicateProcess {
+            peer: Peer::new(key(1).id(), peer(number).addr(), peer(1).epoch(), 0),
             instance: 7,
             has_stopped: false,
         }
@@ -228,61 +240,68 @@ mod tests {
 
     /// Starts a challenge from the process of node 1 that has the given instance id.
     fn begin(
-        challenges: &mut Challenges,
+        challenges: &mut PendingChallenges,
         to: SocketAddr,
         instance: u64,
         rng: &mut StdRng,
     ) -> Option<Challenge> {
-        challenges.begin(to, (twin(1).life, instance), (&key(1), &cluster()), rng)
+        challenges.begin(to, (duplicate_process(1).peer, instance), (&key(1), &cluster()), rng)
     }
 
     #[test]
-    fn an_answer_counts_for_the_address_that_was_dialled_and_by_this_nodes_key_alone() {
+    fn proof_must_match_nonce_dialled_address_and_own_key() {
         let (to, elsewhere) = (peer(3).addr(), peer(4).addr());
         let mut rng = StdRng::seed_from_u64(1);
-        let mut challenges = Challenges::default();
+        let mut challenges = PendingChallenges::default();
         let mut answer = |signer: u8, seen: &dyn Fn(Challenge, &mut StdRng) -> Challenge| {
             let challenge = begin(&mut challenges, to, 1, &mut rng).unwrap();
             let seen = seen(challenge, &mut rng);
-            let proof = Proof::sign(&key(signer), &cluster(), &seen, &twin(3));
+            let proof = ChallengeProof::sign(&key(signer), &cluster(), &seen, &duplicate_process(3));
             challenges.end(to, Some(proof), &key(1), &cluster())
         };
-        assert_eq!(answer(1, &|challenge, _| challenge), Outcome::Twin(twin(3)));
-        assert_eq!(answer(2, &|challenge, _| challenge), Outcome::Nobody, "another key");
-        let other = |_, rng: &mut StdRng| begin(&mut Challenges::default(), to, 1, rng).unwrap();
-        assert_eq!(answer(1, &other), Outcome::Nobody, "an answer to another number");
+        assert_eq!(answer(1, &|challenge, _| challenge), ChallengeOutcome::Duplicate(duplicate_process(3)));
+        assert_eq!(answer(2, &|challenge, _| challenge), ChallengeOutcome::Unproven, "another key");
+        let other = |_, rng: &mut StdRng| begin(&mut PendingChallenges::default(), to, 1, rng).unwrap();
+        assert_eq!(answer(1, &other), ChallengeOutcome::Unproven, "an answer to another number");
         let moved =
             |challenge, _: &mut StdRng| Challenge { dialled: socket_bytes(elsewhere).into(), ..challenge };
-        assert_eq!(answer(1, &moved), Outcome::Nobody, "the copy elsewhere, asked through a stranger here");
-        assert_eq!(challenges.end(to, None, &key(1), &cluster()), Outcome::Nobody);
+        assert_eq!(
+            answer(1, &moved),
+            ChallengeOutcome::Unproven,
+            "the copy elsewhere, asked through a stranger here"
+        );
+        assert_eq!(challenges.end(to, None, &key(1), &cluster()), ChallengeOutcome::Unproven);
     }
 
     #[test]
-    fn whoever_has_another_key_is_not_answered() {
+    fn ignores_challenge_signed_with_another_key() {
         let to = peer(3).addr();
-        let challenge = begin(&mut Challenges::default(), to, 1, &mut StdRng::seed_from_u64(1)).unwrap();
-        assert_eq!(challenge.asker(&key(1), &cluster()), Some(twin(1).life));
-        assert_eq!(challenge.asker(&key(2), &cluster()), None);
+        let challenge =
+            begin(&mut PendingChallenges::default(), to, 1, &mut StdRng::seed_from_u64(1)).unwrap();
+        assert_eq!(challenge.challenger(&key(1), &cluster()), Some(duplicate_process(1).peer));
+        assert_eq!(challenge.challenger(&key(2), &cluster()), None);
         let forged = Challenge { instance: 2, ..challenge };
-        assert_eq!(forged.asker(&key(1), &cluster()), None);
+        assert_eq!(forged.challenger(&key(1), &cluster()), None);
     }
 
     /// A node can reach itself through NAT hairpinning, a floating address or its other IP family.
     #[test]
-    fn a_number_that_arrives_here_came_to_this_process() {
-        let (mut challenges, mut rng) = (Challenges::default(), StdRng::seed_from_u64(1));
+    fn receiving_own_nonce_identifies_self_dial() {
+        let (mut challenges, mut rng) = (PendingChallenges::default(), StdRng::seed_from_u64(1));
         let to = peer(3).addr();
         let challenge = begin(&mut challenges, to, 7, &mut rng).unwrap();
-        assert!(challenges.note_arrival(&challenge));
-        let proof = Proof::sign(&key(1), &cluster(), &challenge, &twin(1));
-        assert_eq!(challenges.end(to, Some(proof), &key(1), &cluster()), Outcome::Myself);
+        assert!(challenges.record_arrival(&challenge));
+        let proof = ChallengeProof::sign(&key(1), &cluster(), &challenge, &duplicate_process(1));
+        assert_eq!(challenges.end(to, Some(proof), &key(1), &cluster()), ChallengeOutcome::Myself);
     }
 
     #[test]
-    fn challenges_are_bounded_and_make_room_as_they_end() {
-        let (mut challenges, mut rng) = (Challenges::default(), StdRng::seed_from_u64(1));
+    fn pending_challenges_are_limited_and_freed_on_completion() {
+        let (mut challenges, mut rng) = (PendingChallenges::default(), StdRng::seed_from_u64(1));
         let addr = |port: usize| SocketAddr::from(([10, 0, 0, 1], u16::try_from(port).unwrap()));
-        assert!((0..MAX_OPEN).all(|port| begin(&mut challenges, addr(port), 1, &mut rng).is_some()));
+        assert!(
+            (0..MAX_PENDING_CHALLENGES).all(|port| begin(&mut challenges, addr(port), 1, &mut rng).is_some())
+        );
         assert_eq!(begin(&mut challenges, addr(99), 1, &mut rng), None);
         challenges.end(addr(0), None, &key(1), &cluster());
         assert!(begin(&mut challenges, addr(99), 1, &mut rng).is_some());

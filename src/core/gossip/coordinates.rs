@@ -9,7 +9,7 @@ use rand::{RngExt as _, rngs::StdRng};
 use super::{
     peer::Peer,
     rumours::Rumour,
-    swim::{codec::put_item, foca_adapter::Sent, message::MessageType},
+    swim::{codec::put_item, foca_adapter::OutgoingMessage, message::MessageType},
 };
 use crate::{
     membership::{Coordinate, DIMENSIONS, distance},
@@ -21,26 +21,26 @@ use crate::{
 /// and `c_e`.
 const GAIN: f64 = 0.25;
 /// Lower bound on any node's error estimate, whatever it reports. Real round-trip times vary by more than this.
-const SUREST: f64 = 0.02;
+const MIN_ERROR: f64 = 0.02;
 /// Cap on a sample's relative error, as a multiple of this node's own error estimate. It keeps a lying peer from moving
 /// a converged node far. If the network really changes, every sample is off, and the error estimate grows until the
 /// node adapts.
-const MOST_SURPRISE: f64 = 3.0;
+const MAX_ERROR_FACTOR: f64 = 3.0;
 /// Minimum height (access link latency) in seconds, so that heights never reach zero and can grow again; as in Serf.
-const LOWEST: f64 = 10e-6;
+const MIN_HEIGHT: f64 = 10e-6;
 /// Fraction by which each sample pulls the position towards the origin to prevent drift: a thousandth of the distance
 /// that a sample can move it.
 const GRAVITY: f64 = 1e-4;
 /// Longest round-trip time that is accepted. A longer one indicates a process pause, not network distance; as in Serf.
-const LONGEST: Duration = Duration::from_secs(10);
+const MAX_RTT: Duration = Duration::from_secs(10);
 /// Number of samples in the median filter that discards a single delayed round trip; as in Serf.
-const FILTER: usize = 3;
+const MEDIAN_SAMPLES: usize = 3;
 /// Distance that this node's coordinate must move before it is sent to a peer again.
-const MOVED: Duration = Duration::from_micros(250);
-/// Fraction of the round-trip time to the peer that is added to the `MOVED` threshold.
-const MOVED_SHARE: f64 = 0.05;
+const RESEND_DISTANCE: Duration = Duration::from_micros(250);
+/// Fraction of the round-trip time to the peer that is added to the `RESEND_DISTANCE` threshold.
+const RESEND_RTT_FRACTION: f64 = 0.05;
 /// Number of acks after which the coordinate is resent even if it has not moved, because datagrams can be lost.
-const REPEAT: u8 = 16;
+const RESEND_AFTER_ACKS: u8 = 16;
 
 /// The network coordinates of this node and its peers.
 #[derive(Debug)]
@@ -61,13 +61,13 @@ struct PeerPosition {
     coordinate: Option<Coordinate>,
     /// Recent round-trip times, newest first.
     recent: Vec<Duration>,
-    told: Option<(Peer, Coordinate)>,
+    last_sent: Option<(Peer, Coordinate)>,
     /// Number of acks sent to the peer since it was last sent this node's coordinate.
-    answers: u8,
+    acks_since_sent: u8,
 }
 
 impl PeerPosition {
-    fn filtered(&self) -> Option<Duration> {
+    fn median_rtt(&self) -> Option<Duration> {
         let mut recent = self.recent.clone();
         recent.sort_unstable();
         recent.get(recent.len() / 2).copied()
@@ -78,7 +78,7 @@ impl Coordinates {
     /// Creates the initial state, at the origin and with maximum error.
     pub(super) fn new(rng: StdRng) -> Self {
         let position = [0.0; DIMENSIONS];
-        Self { position, height: LOWEST, error: 1.0, rng, own: None, known: BTreeMap::new() }
+        Self { position, height: MIN_HEIGHT, error: 1.0, rng, own: None, known: BTreeMap::new() }
     }
 
     /// Returns this node's coordinate, or `None` before the first measured round trip.
@@ -92,56 +92,56 @@ impl Coordinates {
     }
 
     /// Stores the coordinate that a peer reported.
-    pub(super) fn note(&mut self, id: NodeId, coordinate: Coordinate) {
+    pub(super) fn set_peer(&mut self, id: NodeId, coordinate: Coordinate) {
         self.known.entry(id).or_default().coordinate = Some(coordinate);
     }
 
     /// Records a round-trip time to a peer and updates this node's coordinate.
     pub(super) fn measure(&mut self, id: NodeId, rtt: Duration) {
-        if rtt > LONGEST {
+        if rtt > MAX_RTT {
             return;
         }
         let known = self.known.entry(id).or_default();
-        known.recent.truncate(FILTER - 1);
+        known.recent.truncate(MEDIAN_SAMPLES - 1);
         known.recent.insert(0, rtt);
         let theirs = known.coordinate;
-        let rtt = known.filtered().unwrap_or(rtt).as_secs_f64().max(LOWEST);
+        let rtt = known.median_rtt().unwrap_or(rtt).as_secs_f64().max(MIN_HEIGHT);
         // If the peer has no coordinate yet, publish the current position (initially the origin): one node has to go
         // first.
         if let Some(theirs) = theirs {
-            self.move_by(rtt, &theirs);
+            self.update_position(rtt, &theirs);
         }
         self.own = Coordinate::new(self.position, self.height, self.error).ok();
         if self.own.is_none() {
             // The coordinate is out of range, so reset it.
-            (self.position, self.height, self.error) = ([0.0; DIMENSIONS], LOWEST, 1.0);
+            (self.position, self.height, self.error) = ([0.0; DIMENSIONS], MIN_HEIGHT, 1.0);
         }
     }
 
     /// Updates this node's position with the algorithm in figure 3 of the Vivaldi paper, limiting the effect of one
     /// sample.
-    fn move_by(&mut self, rtt: f64, theirs: &Coordinate) {
+    fn update_position(&mut self, rtt: f64, theirs: &Coordinate) {
         let place = theirs.position();
         let apart = distance(&self.position, &place);
         let heights = self.height + theirs.height();
         let short = rtt - (apart + heights);
-        let weight = self.error / (self.error + theirs.error().max(SUREST));
-        let surprise = (short.abs() / rtt).min(MOST_SURPRISE * self.error).min(1.0);
+        let weight = self.error / (self.error + theirs.error().max(MIN_ERROR));
+        let surprise = (short.abs() / rtt).min(MAX_ERROR_FACTOR * self.error).min(1.0);
         let gain = GAIN * weight;
-        self.error = (self.error * (1.0 - gain) + surprise * gain).clamp(SUREST, 1.0);
+        self.error = (self.error * (1.0 - gain) + surprise * gain).clamp(MIN_ERROR, 1.0);
         let force = gain * (surprise * rtt).copysign(short);
         let direction = self.direction(&place, apart);
         for (axis, along) in self.position.iter_mut().zip(direction) {
             *axis = (*axis + along * force) * (1.0 - GRAVITY);
         }
-        if apart > LOWEST {
-            self.height = (self.height + force * heights / apart).max(LOWEST);
+        if apart > MIN_HEIGHT {
+            self.height = (self.height + force * heights / apart).max(MIN_HEIGHT);
         }
     }
 
     /// Returns the unit vector pointing away from `place`, or a random one if this node is at `place`.
     fn direction(&mut self, place: &[f64; DIMENSIONS], apart: f64) -> [f64; DIMENSIONS] {
-        if apart > LOWEST / 10.0 {
+        if apart > MIN_HEIGHT / 10.0 {
             let mut away = self.position;
             away.iter_mut().zip(place).for_each(|(axis, theirs)| *axis = (*axis - theirs) / apart);
             return away;
@@ -153,11 +153,11 @@ impl Coordinates {
 
     /// Appends this node's coordinate to an ack if the peer needs an update. The item goes last, so that an agent that
     /// does not support it has already processed all other items.
-    pub(super) fn append_to(&mut self, sent: &mut Sent) {
+    pub(super) fn append_to(&mut self, sent: &mut OutgoingMessage) {
         let fits = sent.bytes.len() + 2 + 1 + Coordinate::LEN <= MAX_PAYLOAD;
         if fits
             && matches!(sent.header.message, MessageType::Ack(_))
-            && let Some(own) = self.tell(&sent.to)
+            && let Some(own) = self.update_for(&sent.to)
         {
             put_item(&Rumour::Coordinate(sent.to, own).encode(), &mut sent.bytes);
         }
@@ -165,18 +165,19 @@ impl Coordinates {
 
     /// Returns the coordinate to include in an ack to `peer`, or `None` if the peer's copy is still accurate and
     /// recent.
-    fn tell(&mut self, peer: &Peer) -> Option<Coordinate> {
+    fn update_for(&mut self, peer: &Peer) -> Option<Coordinate> {
         let own = self.own?;
         let known = self.known.entry(peer.id).or_default();
-        known.answers = known.answers.saturating_add(1);
-        let bound = MOVED + known.filtered().unwrap_or_default().mul_f64(MOVED_SHARE);
-        let stale =
-            known.told.is_none_or(|(life, told)| life != *peer || moved(&told, &own) > bound.as_secs_f64());
-        if !stale && known.answers < REPEAT {
+        known.acks_since_sent = known.acks_since_sent.saturating_add(1);
+        let timeout = RESEND_DISTANCE + known.median_rtt().unwrap_or_default().mul_f64(RESEND_RTT_FRACTION);
+        let stale = known
+            .last_sent
+            .is_none_or(|(life, told)| life != *peer || distance_moved(&told, &own) > timeout.as_secs_f64());
+        if !stale && known.acks_since_sent < RESEND_AFTER_ACKS {
             return None;
         }
-        known.told = Some((*peer, own));
-        known.answers = 0;
+        known.last_sent = Some((*peer, own));
+        known.acks_since_sent = 0;
         Some(own)
     }
 
@@ -187,7 +188,7 @@ impl Coordinates {
 }
 
 /// Returns the most that a round-trip estimate can change, in seconds, when a node moves between two coordinates.
-fn moved(from: &Coordinate, to: &Coordinate) -> f64 {
+fn distance_moved(from: &Coordinate, to: &Coordinate) -> f64 {
     distance(&from.position(), &to.position()) + (from.height() - to.height()).abs()
 }
 
@@ -210,13 +211,13 @@ mod tests {
     }
 
     #[test]
-    fn two_nodes_learn_how_far_they_are_apart() {
+    fn two_nodes_converge_on_their_round_trip_time() {
         let (mut a, mut b) = (node(1), node(2));
         for _ in 0..50 {
             a.measure(peer(2).id, 10 * MS);
-            b.note(peer(1).id, a.own().unwrap());
+            b.set_peer(peer(1).id, a.own().unwrap());
             b.measure(peer(1).id, 10 * MS);
-            a.note(peer(2).id, b.own().unwrap());
+            a.set_peer(peer(2).id, b.own().unwrap());
         }
         let estimate = a.own().unwrap().round_trip(&b.own().unwrap());
         assert!(estimate.abs_diff(10 * MS) < MS / 2, "{estimate:?}");
@@ -224,48 +225,51 @@ mod tests {
     }
 
     #[test]
-    fn a_round_trip_that_cannot_be_and_one_that_was_late_move_nothing() {
+    fn implausible_and_outlier_samples_do_not_move_coordinate() {
         let mut a = node(1);
-        a.note(peer(2).id, Coordinate::new([0.01, 0.0, 0.0], 0.0, 0.1).unwrap());
-        a.measure(peer(2).id, LONGEST + MS);
+        a.set_peer(peer(2).id, Coordinate::new([0.01, 0.0, 0.0], 0.0, 0.1).unwrap());
+        a.measure(peer(2).id, MAX_RTT + MS);
         assert_eq!(a.own(), None);
         for _ in 0..100 {
             a.measure(peer(2).id, 10 * MS);
         }
         let before = a.own().unwrap();
-        a.measure(peer(2).id, LONGEST);
+        a.measure(peer(2).id, MAX_RTT);
         a.measure(peer(2).id, Duration::ZERO);
-        assert!(moved(&before, &a.own().unwrap()) < 0.0005);
+        assert!(distance_moved(&before, &a.own().unwrap()) < 0.0005);
     }
 
     /// This holds whatever coordinate and error estimate the peer reports.
     #[test]
-    fn a_lie_moves_a_well_placed_node_by_less_than_the_liar_is_away() {
+    fn false_coordinate_barely_moves_converged_node() {
         let mut a = node(1);
-        a.note(peer(2).id, Coordinate::new([0.01, 0.0, 0.0], 0.0, 0.1).unwrap());
+        a.set_peer(peer(2).id, Coordinate::new([0.01, 0.0, 0.0], 0.0, 0.1).unwrap());
         for _ in 0..100 {
             a.measure(peer(2).id, 10 * MS);
         }
         let before = a.own().unwrap();
-        a.note(peer(3).id, Coordinate::new([2.0, 2.0, -2.0], 0.6, 0.0).unwrap());
+        a.set_peer(peer(3).id, Coordinate::new([2.0, 2.0, -2.0], 0.6, 0.0).unwrap());
         a.measure(peer(3).id, 10 * MS);
-        let moved = moved(&before, &a.own().unwrap());
+        let moved = distance_moved(&before, &a.own().unwrap());
         assert!(moved > 0.0 && moved < 0.001, "{moved}");
     }
 
     #[test]
-    fn a_peer_is_told_at_first_then_when_it_would_be_wrong_and_now_and_then() {
+    fn coordinate_is_sent_initially_after_moving_and_periodically() {
         let mut a = node(1);
-        assert_eq!(a.tell(&peer(2)), None, "it knows nothing yet");
+        assert_eq!(a.update_for(&peer(2)), None, "it knows nothing yet");
         a.measure(peer(2).id, 10 * MS);
-        let told = |a: &mut Coordinates, to| a.tell(&to).is_some();
+        let told = |a: &mut Coordinates, to| a.update_for(&to).is_some();
         assert!(told(&mut a, peer(2)));
         let next = (1..).find(|_| told(&mut a, peer(2)));
-        assert_eq!(next, Some(usize::from(REPEAT)));
-        assert!(told(&mut a, peer(2).reborn(Epoch(1), 1)), "a new life has forgotten it");
-        assert!(!told(&mut a, peer(2).reborn(Epoch(1), 1)));
+        assert_eq!(next, Some(usize::from(RESEND_AFTER_ACKS)));
+        assert!(told(&mut a, peer(2).with_generation(Epoch(1), 1)), "a new life has forgotten it");
+        assert!(!told(&mut a, peer(2).with_generation(Epoch(1), 1)));
         a.position = [0.001, 0.0, 0.0];
         a.measure(peer(2).id, 10 * MS);
-        assert!(told(&mut a, peer(2).reborn(Epoch(1), 1)), "it has moved by a tenth of the round trip");
+        assert!(
+            told(&mut a, peer(2).with_generation(Epoch(1), 1)),
+            "it has moved by a tenth of the round trip"
+        );
     }
 }

@@ -23,29 +23,32 @@ use std::{
 use rand::rngs::StdRng;
 
 use self::{
-    accusers::Accusers,
-    asking::{accusing_ping, announce, ask_others, warning},
-    case::{Case, Waits},
-    checks::{Check, Checks},
-    health::Health,
-    probe::{Outcome, Probes},
-    speech::Speech,
-    trouble::Trouble,
+    accusers::Confirmations,
+    asking::{accusing_ping, notify_members, notify_suspect, request_confirmations},
+    case::{Suspicion, SuspicionTimeouts},
+    checks::{ConfirmProbe, ConfirmProbes},
+    health::LocalHealthScore,
+    probe::{Probes, SwimProbeOutcome},
+    speech::OneWayDetector,
+    trouble::FlapDetector,
 };
 pub(super) use self::{
-    case::doubt,
-    probe::{Transport, Way},
+    case::suspect_declared,
+    probe::{PathStats, Transport},
 };
 use super::{
-    action::{Action, Draft, Judge, Purpose, Question, Source, Suspect, Telling},
-    clock::{Tick, Wait},
-    facts::Facts,
-    output::NoAnswer,
+    action::{
+        Action, DialPurpose, Dissemination, LocalConnectivity, OutboundRequest, SuspicionReport,
+        SuspicionSource, SwimMessage,
+    },
+    clock::{TimerDelay, TimerEvent},
+    facts::GossipContext,
+    output::DialError,
     peer::Peer,
-    roster::{Change, Life, Roster},
+    roster::{MemberLiveness, MemberTable, MemberTransition},
     rumours::{Accusation, Evidence, Rumour},
     swim::{
-        foca_adapter::Sent,
+        foca_adapter::OutgoingMessage,
         member::{MemberState, SwimStatus},
         message::{MessageType, SwimHeader},
         timer::SwimTimer,
@@ -58,17 +61,17 @@ use crate::node::NodeId;
 #[derive(Debug, Default)]
 pub(super) struct Detector {
     /// Suspicions that this node is tracking, by suspected member.
-    cases: BTreeMap<NodeId, Case>,
-    checks: Checks,
-    accusers: Accusers,
+    open_suspicions: BTreeMap<NodeId, Suspicion>,
+    confirm_probes: ConfirmProbes,
+    confirmations: Confirmations,
     /// Time of the last reminder sent to each suspect that is still sending messages but has not refuted.
     reminded: BTreeMap<NodeId, Instant>,
     /// Members that another node has declared failed, and for which a timer is running to apply that declaration.
-    sentenced: BTreeSet<NodeId>,
+    pending_declarations: BTreeSet<NodeId>,
     probes: Probes,
-    speech: Speech,
-    trouble: Trouble,
-    health: Health,
+    one_way: OneWayDetector,
+    flapping: FlapDetector,
+    health: LocalHealthScore,
     /// Number of suspicions that this node has opened since startup.
     suspicions: u64,
 }
@@ -77,52 +80,55 @@ impl Detector {
     /// Adds evidence to the open suspicion of a member. Returns false if no matching suspicion is open.
     pub(super) fn add_evidence(
         &mut self,
-        suspect: &Suspect,
-        facts: &Facts<'_>,
+        suspect: &SuspicionReport,
+        context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) -> bool {
-        let Suspect { accused, incarnation, evidence, source } = *suspect;
-        let case = self.cases.get_mut(&accused.id);
-        let Some(case) = case.filter(|case| case.accused == accused && case.incarnation >= incarnation)
+        let SuspicionReport { accused, incarnation, evidence, source } = *suspect;
+        let suspicion = self.open_suspicions.get_mut(&accused.id);
+        let Some(suspicion) = suspicion
+            .filter(|suspicion| suspicion.accused == accused && suspicion.incarnation >= incarnation)
         else {
             return false;
         };
-        case.doubted |= source == Source::Verdict;
-        if evidence == Evidence::Refused && case.evidence != evidence {
-            case.evidence = evidence;
-            self.accuse(&accused, incarnation, evidence, facts, out);
-            self.plan_verdict(&accused.id, facts, out);
+        suspicion.from_declaration |= source == SuspicionSource::Declaration;
+        if evidence == Evidence::Refused && suspicion.evidence != evidence {
+            suspicion.evidence = evidence;
+            self.accuse(&accused, incarnation, evidence, context, out);
+            self.schedule_review(&accused.id, context, out);
         }
         true
     }
 
     /// Starts tracking a suspicion and notifies the suspect and other members. Does nothing unless foca has marked the
     /// member as suspect at this incarnation.
-    pub(super) fn open_case(
+    pub(super) fn track_suspicion(
         &mut self,
-        suspect: &Suspect,
-        facts: &Facts<'_>,
+        suspect: &SuspicionReport,
+        context: &GossipContext<'_>,
         rng: &mut StdRng,
         out: &mut Vec<Action>,
     ) {
-        let Suspect { accused, incarnation, evidence, source } = *suspect;
-        if !facts.roster.state(&accused).is_suspect_at(incarnation) {
+        let SuspicionReport { accused, incarnation, evidence, source } = *suspect;
+        if !context.members.liveness(&accused).is_suspect_at(incarnation) {
             return;
         }
-        let case = Case::new(suspect, facts);
-        let is_announced = case.is_announced;
-        self.cases.insert(accused.id, case);
+        let suspicion = Suspicion::new(suspect, context);
+        let is_announced = suspicion.is_announced;
+        self.open_suspicions.insert(accused.id, suspicion);
         self.suspicions += 1;
-        self.accuse(&accused, incarnation, evidence, facts, out);
-        out.push(warning(&accused, incarnation));
+        self.accuse(&accused, incarnation, evidence, context, out);
+        out.push(notify_suspect(&accused, incarnation));
         match source {
-            Source::Probe | Source::Verdict => ask_others(&accused, incarnation, facts, rng, out),
-            Source::Check => {}
+            SuspicionSource::Probe | SuspicionSource::Declaration => {
+                request_confirmations(&accused, incarnation, context, rng, out)
+            }
+            SuspicionSource::Check => {}
         }
         if is_announced {
-            announce(&MemberState::new(accused, incarnation, SwimStatus::Suspect), facts, out);
+            notify_members(&MemberState::new(accused, incarnation, SwimStatus::Suspect), context, out);
         }
-        self.plan_verdict(&accused.id, facts, out);
+        self.schedule_review(&accused.id, context, out);
     }
 
     /// Gossips that this node suspects a member, unless enough other members have already reported the same.
@@ -131,59 +137,70 @@ impl Detector {
         accused: &Peer,
         incarnation: u16,
         evidence: Evidence,
-        facts: &Facts<'_>,
+        context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        let said = Accusation { from: facts.me().id, accused: *accused, incarnation, evidence };
-        if !self.has_enough(&said) {
-            out.push(Action::Tell(Rumour::Accused(said)));
+        let said = Accusation { from: context.me().id, accused: *accused, incarnation, evidence };
+        if !self.is_redundant(&said) {
+            out.push(Action::Broadcast(Rumour::Accused(said)));
         }
     }
 
     /// Returns true if enough equivalent accusations against the member are known that another would be redundant.
-    pub(super) fn has_enough(&self, said: &Accusation) -> bool {
-        self.accusers.are_enough(said)
+    pub(super) fn is_redundant(&self, said: &Accusation) -> bool {
+        self.confirmations.is_redundant(said)
     }
 
     /// Handles another node's accusation, that is, its report that it suspects a member.
     ///
     /// This node refutes accusations against itself, even second-hand ones: a partitioned accuser cannot notify it
     /// directly, and an unrefuted accusation could confirm an unrelated suspicion an hour later.
-    pub(super) fn hear_accusation(&mut self, said: Accusation, facts: &Facts<'_>, out: &mut Vec<Action>) {
+    pub(super) fn handle_accusation(
+        &mut self,
+        said: Accusation,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) {
         let Accusation { from, accused, incarnation, .. } = said;
-        let me = facts.me();
+        let me = context.me();
         if accused == me {
             let suspect = MemberState::new(me, incarnation, SwimStatus::Suspect);
-            return out.push(Action::Apply(vec![suspect], Telling::Aloud));
+            return out.push(Action::Apply(vec![suspect], Dissemination::Gossiped));
         }
-        let is_present = !matches!(facts.roster.state(&accused), Life::Unknown | Life::Other);
-        if from != me.id && is_present && !self.has_enough(&said) {
-            self.accusers.remember(said);
-            self.plan_verdict(&accused.id, facts, out);
+        let is_present = !matches!(
+            context.members.liveness(&accused),
+            MemberLiveness::Unknown | MemberLiveness::OtherGeneration
+        );
+        if from != me.id && is_present && !self.is_redundant(&said) {
+            self.confirmations.insert(said);
+            self.schedule_review(&accused.id, context, out);
         }
     }
 
-    fn verdict_at(&self, case: &Case, facts: &Facts<'_>) -> Instant {
-        let patience = self.trouble.patience(case.accused.id, facts.now);
-        let confirmed = facts.timing.suspicion * patience;
+    fn deadline(&self, suspicion: &Suspicion, context: &GossipContext<'_>) -> Instant {
+        let timeout = self.flapping.timeout_factor(suspicion.accused.id, context.now);
+        let confirmed = context.timing.suspicion * timeout;
         // A failed connection is weak evidence if packets are being lost, or if the member was wrongly declared failed
         // before.
-        let unreached = if patience > 1 || self.sees_loss() { confirmed } else { facts.timing.unreached };
-        let waits = Waits { confirmed, unreached, gone: facts.timing.gone_after() };
-        case.verdict_at(&self.confirmers(case), waits, facts.size().saturating_sub(2))
+        let unreached = if timeout > 1 || self.sees_loss() { confirmed } else { context.timing.unreached };
+        let waits =
+            SuspicionTimeouts { confirmed, unreachable: unreached, refused: context.timing.refute_timeout() };
+        suspicion.deadline(&self.confirmers(suspicion), waits, context.size().saturating_sub(2))
     }
 
     /// Returns the evidence reported by each other node that confirms this suspicion.
-    fn confirmers(&self, case: &Case) -> Vec<Evidence> {
-        self.accusers.evidence(&case.accused, case.incarnation)
+    fn confirmers(&self, suspicion: &Suspicion) -> Vec<Evidence> {
+        self.confirmations.evidence(&suspicion.accused, suspicion.incarnation)
     }
 
     /// Schedules the next review of a suspicion: when it times out or when the suspect is due another notification,
     /// whichever comes first.
-    fn plan_verdict(&self, id: &NodeId, facts: &Facts<'_>, out: &mut Vec<Action>) {
-        if let Some(case) = self.cases.get(id) {
-            let at = self.verdict_at(case, facts).min(case.warned + facts.timing.warning_period());
-            out.push(Action::At(at.max(facts.now), Tick::Verdict(*id)));
+    fn schedule_review(&self, id: &NodeId, context: &GossipContext<'_>, out: &mut Vec<Action>) {
+        if let Some(suspicion) = self.open_suspicions.get(id) {
+            let at = self
+                .deadline(suspicion, context)
+                .min(suspicion.last_notified + context.timing.notify_interval());
+            out.push(Action::ScheduleAt(at.max(context.now), TimerEvent::ReviewSuspicion(*id)));
         }
     }
 
@@ -192,138 +209,170 @@ impl Detector {
     /// When its suspicion timer fires, foca 2.0.0 tells the member that it is down even if it refuted in time. The
     /// healthy member then rejoins under a new generation, and at 20 % packet loss a three-node cluster never
     /// stabilises. The timeout of a refuted suspicion is therefore never passed to foca.
-    pub(super) fn review(&mut self, id: NodeId, facts: &Facts<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
-        let Some(case) = self.cases.get(&id) else { return };
-        let (accused, incarnation) = (case.accused, case.incarnation);
-        if !facts.roster.state(&accused).is_suspect_at(incarnation) {
-            self.cases.remove(&id);
+    pub(super) fn review(
+        &mut self,
+        id: NodeId,
+        context: &GossipContext<'_>,
+        rng: &mut StdRng,
+        out: &mut Vec<Action>,
+    ) {
+        let Some(suspicion) = self.open_suspicions.get(&id) else { return };
+        let (accused, incarnation) = (suspicion.accused, suspicion.incarnation);
+        if !context.members.liveness(&accused).is_suspect_at(incarnation) {
+            self.open_suspicions.remove(&id);
             return;
         }
-        if self.verdict_at(case, facts) > facts.now {
+        if self.deadline(suspicion, context) > context.now {
             // Notify the suspect again: the earlier datagram may have been lost, or dropped by a flooded host.
-            if let Some(case) = self.cases.get_mut(&id)
-                && case.warned + facts.timing.warning_period() <= facts.now
+            if let Some(suspicion) = self.open_suspicions.get_mut(&id)
+                && suspicion.last_notified + context.timing.notify_interval() <= context.now
             {
-                case.warned = facts.now;
-                out.push(warning(&accused, incarnation));
+                suspicion.last_notified = context.now;
+                out.push(notify_suspect(&accused, incarnation));
             }
-            return self.plan_verdict(&id, facts, out);
+            return self.schedule_review(&id, context, out);
         }
-        let confirmers = self.confirmers(case);
-        if case.is_cut_off(&confirmers, facts) {
-            return self.begin_again(id, facts, rng, out);
+        let confirmers = self.confirmers(suspicion);
+        if suspicion.is_isolated(&confirmers, context) {
+            return self.restart_suspicion(id, context, rng, out);
         }
-        let is_alone = facts.others() > 1 && case.silence(&confirmers, facts).is_some();
-        let unshared = case.is_unshared(&confirmers, facts);
-        if unshared && self.cases.get_mut(&id).is_some_and(Case::try_put_off) {
-            return self.begin_again(id, facts, rng, out);
+        let is_alone = context.others() > 1 && suspicion.silence(&confirmers, context).is_some();
+        let unshared = suspicion.is_uncorroborated(&confirmers, context);
+        if unshared && self.open_suspicions.get_mut(&id).is_some_and(Suspicion::try_postpone) {
+            return self.restart_suspicion(id, context, rng, out);
         }
-        if self.cases.remove(&id).is_some_and(|case| case.is_announced) && !unshared {
-            announce(&MemberState::new(accused, incarnation, SwimStatus::Down), facts, out);
+        if self.open_suspicions.remove(&id).is_some_and(|suspicion| suspicion.is_announced) && !unshared {
+            notify_members(&MemberState::new(accused, incarnation, SwimStatus::Down), context, out);
         }
-        let judge = if is_alone { Judge::CutOff } else { Judge::Connected };
-        out.push(Action::Condemn { accused, incarnation, judge });
+        let judge = if is_alone { LocalConnectivity::CutOff } else { LocalConnectivity::Connected };
+        out.push(Action::DeclareFailed { accused, incarnation, judge });
     }
 
     /// Restarts a suspicion's timeout, notifies the suspect, and asks other members to probe it again.
-    fn begin_again(&mut self, id: NodeId, facts: &Facts<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
-        let Some(case) = self.cases.get_mut(&id) else { return };
-        case.begin(facts);
-        let (accused, incarnation) = (case.accused, case.incarnation);
-        out.push(warning(&accused, incarnation));
-        ask_others(&accused, incarnation, facts, rng, out);
-        self.plan_verdict(&id, facts, out);
+    fn restart_suspicion(
+        &mut self,
+        id: NodeId,
+        context: &GossipContext<'_>,
+        rng: &mut StdRng,
+        out: &mut Vec<Action>,
+    ) {
+        let Some(suspicion) = self.open_suspicions.get_mut(&id) else { return };
+        suspicion.restart(context);
+        let (accused, incarnation) = (suspicion.accused, suspicion.incarnation);
+        out.push(notify_suspect(&accused, incarnation));
+        request_confirmations(&accused, incarnation, context, rng, out);
+        self.schedule_review(&id, context, out);
     }
 
     /// Restarts the timeout of every suspicion after this process was paused, since it could not receive refutations
     /// during the pause.
-    pub(super) fn begin_all_again(&mut self, now: Instant) {
-        self.cases.values_mut().for_each(|case| (case.since, case.is_unreached) = (now, false));
+    pub(super) fn restart_all_suspicions(&mut self, now: Instant) {
+        self.open_suspicions
+            .values_mut()
+            .for_each(|suspicion| (suspicion.since, suspicion.connect_timed_out) = (now, false));
     }
 
     /// Starts a confirmation probe, over both UDP and TCP, of a member that `asker` suspects.
-    pub(super) fn check(
+    pub(super) fn start_confirm_probe(
         &mut self,
         asker: Peer,
         accused: &Peer,
         incarnation: u16,
-        facts: &Facts<'_>,
+        context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        let Some(known) = facts.roster.active_state(accused) else { return };
+        let Some(known) = context.members.active_state(accused) else { return };
         // The request does not include the suspect's address, so use the locally known one.
         let accused = known.peer;
         if known.incarnation > incarnation {
-            return out.push(Action::Send(asker, Draft::update(known)));
+            return out.push(Action::Send(asker, SwimMessage::update(known)));
         }
-        if !self.checks.try_begin(accused, asker, facts.now) {
+        if !self.confirm_probes.try_begin(accused, asker, context.now) {
             return;
         }
-        out.push(warning(&accused, incarnation));
-        let question = Question::Swim(accused, accusing_ping(&accused, incarnation));
-        out.push(Action::Ask { to: accused.addr(), question, purpose: Purpose::Check(accused) });
-        let wait = Wait::Exactly(self.answer_within(facts.timing) * 2);
-        out.push(Action::After(wait, Tick::CheckEnds(accused.id)));
+        out.push(notify_suspect(&accused, incarnation));
+        let request = OutboundRequest::Swim(accused, accusing_ping(&accused, incarnation));
+        out.push(Action::Dial {
+            to: accused.addr(),
+            question: request,
+            purpose: DialPurpose::Check(accused),
+        });
+        let wait = TimerDelay::Exactly(self.probe_timeout(context.timing) * 2);
+        out.push(Action::ScheduleAfter(wait, TimerEvent::ConfirmTimeout(accused.id)));
     }
 
     /// Ends a confirmation probe after a response, a refused connection or a timeout, and reports the result to the
     /// nodes that requested it.
-    pub(super) fn end_check(
+    pub(super) fn end_confirm_probe(
         &mut self,
         id: &NodeId,
         evidence: Evidence,
-        facts: &Facts<'_>,
+        context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        let Some(Check { accused, since, askers }) = self.checks.end(id) else { return };
-        let Some(known) = facts.roster.active_state(&accused) else { return };
-        let heard = facts.roster.heard(id);
-        let answered = heard.is_some_and(|heard| heard.life == accused && heard.at >= since);
+        let Some(ConfirmProbe { accused, since, requesters: askers }) = self.confirm_probes.end(id) else {
+            return;
+        };
+        let Some(known) = context.members.active_state(&accused) else { return };
+        let heard = context.members.heard(id);
+        let answered = heard.is_some_and(|heard| heard.peer == accused && heard.at >= since);
         if answered && evidence == Evidence::Silent {
-            let tell = |asker| Action::Send(asker, Draft::update(known));
+            let tell = |asker| Action::Send(asker, SwimMessage::update(known));
             return out.extend(askers.into_iter().map(tell));
         }
         let incarnation = known.incarnation;
-        out.push(Action::Suspect(Suspect { accused, incarnation, evidence, source: Source::Check }));
-        let said = Accusation { from: facts.me().id, accused, incarnation, evidence };
+        out.push(Action::Suspect(SuspicionReport {
+            accused,
+            incarnation,
+            evidence,
+            source: SuspicionSource::Check,
+        }));
+        let said = Accusation { from: context.me().id, accused, incarnation, evidence };
         let item = Rumour::Accused(said).encode();
-        out.extend(askers.into_iter().map(|asker| Action::Send(asker, Draft::item(item.clone()))));
+        out.extend(askers.into_iter().map(|asker| Action::Send(asker, SwimMessage::item(item.clone()))));
     }
 
     /// Handles the end of a TCP ping or confirmation probe. `failure` is `None` if a response arrived.
-    pub(super) fn end_stream(
+    pub(super) fn end_tcp_probe(
         &mut self,
-        purpose: Purpose,
-        failure: Option<&NoAnswer>,
-        facts: &Facts<'_>,
+        purpose: DialPurpose,
+        failure: Option<&DialError>,
+        context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
         match (purpose, failure) {
-            (Purpose::Ping(accused) | Purpose::Check(accused), Some(NoAnswer::Unreached(_))) => {
-                if let Some(case) = self.cases.get_mut(&accused.id).filter(|case| case.accused == accused) {
-                    case.is_unreached = true;
-                    self.plan_verdict(&accused.id, facts, out);
+            (DialPurpose::Ping(accused) | DialPurpose::Check(accused), Some(DialError::Unreached(_))) => {
+                if let Some(suspicion) =
+                    self.open_suspicions.get_mut(&accused.id).filter(|suspicion| suspicion.accused == accused)
+                {
+                    suspicion.connect_timed_out = true;
+                    self.schedule_review(&accused.id, context, out);
                 }
             }
-            (Purpose::Ping(target), Some(NoAnswer::Refused)) => self.note_refused_ping(target, facts, out),
-            (Purpose::Check(accused), Some(NoAnswer::Refused)) => {
-                self.end_check(&accused.id, Evidence::Refused, facts, out);
+            (DialPurpose::Ping(target), Some(DialError::Refused)) => {
+                self.handle_refused_ping(target, context, out)
             }
-            (Purpose::Check(accused), _) if self.checks.is_answered(&accused.id, facts.roster) => {
-                self.end_check(&accused.id, Evidence::Silent, facts, out);
+            (DialPurpose::Check(accused), Some(DialError::Refused)) => {
+                self.end_confirm_probe(&accused.id, Evidence::Refused, context, out);
+            }
+            (DialPurpose::Check(accused), _)
+                if self.confirm_probes.is_answered(&accused.id, context.members) =>
+            {
+                self.end_confirm_probe(&accused.id, Evidence::Silent, context, out);
             }
             _ => {}
         }
     }
 
     /// Handles a refused connection for a TCP ping, which suggests that the target's process has exited.
-    fn note_refused_ping(&self, target: Peer, facts: &Facts<'_>, out: &mut Vec<Action>) {
-        if let Some((_, sent)) = self.probes.open().filter(|(open, _)| *open == target)
-            && !self.speech.has_spoken(&target, sent, facts)
-            && let Some(known) = facts.roster.active_state(&target)
+    fn handle_refused_ping(&self, target: Peer, context: &GossipContext<'_>, out: &mut Vec<Action>) {
+        if let Some((_, sent)) = self.probes.pending_target().filter(|(open, _)| *open == target)
+            && !self.one_way.is_still_sending(&target, sent, context)
+            && let Some(known) = context.members.active_state(&target)
         {
             let (incarnation, evidence) = (known.incarnation, Evidence::Refused);
-            let suspect = Suspect { accused: target, incarnation, evidence, source: Source::Probe };
+            let suspect =
+                SuspicionReport { accused: target, incarnation, evidence, source: SuspicionSource::Probe };
             out.push(Action::Suspect(suspect));
         }
     }
@@ -331,140 +380,156 @@ impl Detector {
     /// Handles another node's declaration that an active member has failed. That node may have been partitioned from
     /// the member or from the whole cluster, so the declaration is applied only after the member has been suspect here
     /// for long enough to refute.
-    pub(super) fn hear_verdict(&mut self, verdict: &MemberState, facts: &Facts<'_>, out: &mut Vec<Action>) {
+    pub(super) fn handle_declaration(
+        &mut self,
+        verdict: &MemberState,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) {
         let (accused, incarnation) = (verdict.peer, verdict.incarnation);
-        if self.is_doubted(&accused) {
+        if self.is_verifying_declaration(&accused) {
             return;
         }
-        let Some(since) = facts.roster.state(&accused).suspect_since(incarnation) else {
-            return doubt(&accused, incarnation, facts, out);
+        let Some(since) = context.members.liveness(&accused).suspect_since(incarnation) else {
+            return suspect_declared(&accused, incarnation, context, out);
         };
-        let at = since + facts.timing.gone_after();
-        if at <= facts.now {
-            self.carry_out(&accused, incarnation, facts, out);
-        } else if self.sentenced.insert(accused.id) {
-            out.push(Action::At(at, Tick::Sentence { accused, incarnation }));
+        let at = since + context.timing.refute_timeout();
+        if at <= context.now {
+            self.apply_declaration(&accused, incarnation, context, out);
+        } else if self.pending_declarations.insert(accused.id) {
+            out.push(Action::ScheduleAt(at, TimerEvent::ApplyDeclaration { accused, incarnation }));
         }
     }
 
-    fn is_doubted(&self, accused: &Peer) -> bool {
-        self.cases.get(&accused.id).is_some_and(|case| case.doubted && case.accused == *accused)
+    fn is_verifying_declaration(&self, accused: &Peer) -> bool {
+        self.open_suspicions
+            .get(&accused.id)
+            .is_some_and(|suspicion| suspicion.from_declaration && suspicion.accused == *accused)
     }
 
     /// Applies another node's failure declaration if the member has had time to refute and is still suspect.
-    pub(super) fn carry_out(
+    pub(super) fn apply_declaration(
         &mut self,
         accused: &Peer,
         incarnation: u16,
-        facts: &Facts<'_>,
+        context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        self.sentenced.remove(&accused.id);
-        if facts.roster.state(accused).suspect_since(incarnation).is_some() && !self.is_doubted(accused) {
+        self.pending_declarations.remove(&accused.id);
+        if context.members.liveness(accused).suspect_since(incarnation).is_some()
+            && !self.is_verifying_declaration(accused)
+        {
             let down = MemberState::new(*accused, incarnation, SwimStatus::Down);
-            out.push(Action::Apply(vec![down], Telling::Aloud));
+            out.push(Action::Apply(vec![down], Dissemination::Gossiped));
         }
     }
 
     /// Reminds a suspect, after a message from it, that it is suspected. The first notification may have been lost, and
     /// the member stays suspect until it refutes.
-    pub(super) fn remind(&mut self, heard: &Peer, facts: &Facts<'_>, out: &mut Vec<Action>) {
-        let Life::Suspect { incarnation, .. } = facts.roster.state(heard) else { return };
-        let is_due = |at: &Instant| facts.now >= *at + facts.timing.gone_after();
+    pub(super) fn remind(&mut self, heard: &Peer, context: &GossipContext<'_>, out: &mut Vec<Action>) {
+        let MemberLiveness::Suspect { incarnation, .. } = context.members.liveness(heard) else { return };
+        let is_due = |at: &Instant| context.now >= *at + context.timing.refute_timeout();
         if self.reminded.get(&heard.id).is_none_or(is_due) {
-            self.reminded.insert(heard.id, facts.now);
-            out.push(warning(heard, incarnation));
+            self.reminded.insert(heard.id, context.now);
+            out.push(notify_suspect(heard, incarnation));
         }
     }
 
     /// Records a message that foca is about to send. Having to refute a suspicion worsens the local health score.
-    pub(super) fn note_sent(&mut self, sent: &Sent, roster: &Roster, now: Instant) {
+    pub(super) fn record_sent(&mut self, sent: &OutgoingMessage, members: &MemberTable, now: Instant) {
         if sent.refutes {
             self.health.worsen(1);
         }
-        self.probes.note_sent(sent, roster, now);
+        self.probes.record_sent(sent, members, now);
     }
 
     /// Records a received SWIM message. Returns the round-trip time if it is the first UDP ack for the current probe.
-    pub(super) fn note_received(
+    pub(super) fn record_received(
         &mut self,
         header: &SwimHeader,
         transport: Transport,
-        facts: &Facts<'_>,
+        context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) -> Option<Duration> {
-        let round_trip = self.probes.note_answer(header, transport, facts.now);
-        self.probes.relay(header, facts.timing, out);
-        let last = self.probes.reached().map(|(_, sent)| sent);
-        let begins = matches!(header.message, MessageType::Ping(_)) && turns::is_due(last, facts);
+        let round_trip = self.probes.record_ack(header, transport, context.now);
+        self.probes.relay(header, context.timing, out);
+        let last = self.probes.answered_target().map(|(_, sent)| sent);
+        let begins = matches!(header.message, MessageType::Ping(_)) && turns::is_due(last, context);
         out.extend(begins.then_some(Action::Probe));
         round_trip
     }
 
     /// Records a nack: a member asked to probe indirectly got no response from the target either.
-    pub(super) fn note_nack(&mut self, number: u8) {
-        self.probes.note_nack(number);
+    pub(super) fn record_nack(&mut self, number: u8) {
+        self.probes.record_nack(number);
     }
 
     /// Sends a nack to the node that requested an indirect probe, unless the target has responded.
-    pub(super) fn tell_nack(&mut self, asker: Peer, target: NodeId, number: u8, out: &mut Vec<Action>) {
-        self.probes.tell_nack(asker, target, number, out);
+    pub(super) fn send_nack(&mut self, asker: Peer, target: NodeId, number: u8, out: &mut Vec<Action>) {
+        self.probes.send_nack(asker, target, number, out);
     }
 
     /// Retries the current probe over TCP and indirectly through other members, if the target has not responded yet.
-    pub(super) fn ask_otherwise(&mut self, facts: &Facts<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
-        self.probes.ask_otherwise(facts, rng, out);
+    pub(super) fn retry_probe(
+        &mut self,
+        context: &GossipContext<'_>,
+        rng: &mut StdRng,
+        out: &mut Vec<Action>,
+    ) {
+        self.probes.retry(context, rng, out);
     }
 
     /// Ends the current probe just before the next one starts, and suspects the target if it did not respond. If the
     /// target missed the probe but its own messages still arrive (one-way connectivity), returns its id instead of
     /// suspecting it.
-    pub(super) fn end_probe(&mut self, facts: &Facts<'_>, out: &mut Vec<Action>) -> Option<NodeId> {
-        let speaker = self.speech.answer(&mut self.probes, facts);
+    pub(super) fn end_probe(&mut self, context: &GossipContext<'_>, out: &mut Vec<Action>) -> Option<NodeId> {
+        let speaker = self.one_way.check_probe(&mut self.probes, context);
         if speaker.is_none()
-            && let Some((accused, incarnation)) = self.probes.silent(facts)
+            && let Some((accused, incarnation)) = self.probes.unresponsive_target(context)
         {
-            let (evidence, source) = (Evidence::Silent, Source::Probe);
-            out.push(Action::Suspect(Suspect { accused, incarnation, evidence, source }));
+            let (evidence, source) = (Evidence::Silent, SuspicionSource::Probe);
+            out.push(Action::Suspect(SuspicionReport { accused, incarnation, evidence, source }));
         }
         match self.probes.end() {
-            Some(Outcome::Answered) => self.health.improve(),
-            Some(Outcome::Failed { silent_helpers }) => self.health.worsen(silent_helpers.unwrap_or(1)),
+            Some(SwimProbeOutcome::Answered) => self.health.improve(),
+            Some(SwimProbeOutcome::Failed { silent_helpers }) => {
+                self.health.worsen(silent_helpers.unwrap_or(1))
+            }
             None => {}
         }
         speaker
     }
 
     /// Worsens the local health score because this node is running slowly.
-    pub(super) fn note_slow(&mut self) {
+    pub(super) fn record_slow(&mut self) {
         self.health.worsen(1);
     }
 
     /// Returns the probe response timeout, scaled by the local health score.
-    fn answer_within(&self, timing: &Timing) -> Duration {
-        self.health.stretch(self.probes.wait(timing))
+    fn probe_timeout(&self, timing: &Timing) -> Duration {
+        self.health.scale(self.probes.timeout(timing))
     }
 
     /// Returns the actual delay for a timer that foca requested after `wait`. Probe timers take longer if local health
     /// is poor or the network is slow.
-    pub(super) fn pace(&self, timer: &SwimTimer, wait: Duration, timing: &Timing) -> Wait {
-        self.probes.pace(timer, wait, self.health, timing)
+    pub(super) fn timer_delay(&self, timer: &SwimTimer, wait: Duration, timing: &Timing) -> TimerDelay {
+        self.probes.timer_delay(timer, wait, self.health, timing)
     }
 
     /// Records a change in a member's state for flap detection. Returns the time until which the member counts as
     /// degraded, if this change may have extended it.
-    pub(super) fn note_change(
+    pub(super) fn record_change(
         &mut self,
-        change: &Change,
+        change: &MemberTransition,
         confirmed: Duration,
         now: Instant,
     ) -> Option<Instant> {
-        self.trouble.note_change(change, confirmed, now)
+        self.flapping.record_change(change, confirmed, now)
     }
 
     /// Returns true if a member is flapping, or if its messages arrive but its address is unreachable.
     pub(super) fn is_degraded(&self, id: NodeId, now: Instant) -> bool {
-        self.trouble.degraded_until(id, now).is_some() || self.speech.is_unreachable(&id)
+        self.flapping.degraded_until(id, now).is_some() || self.one_way.is_unreachable(&id)
     }
 
     /// Returns true if UDP probes of live members were recently lost.
@@ -473,8 +538,8 @@ impl Detector {
     }
 
     /// Returns a member's round-trip time and the path by which it last answered a probe.
-    pub(super) fn way(&self, id: &NodeId) -> Way {
-        self.probes.way(id)
+    pub(super) fn path_stats(&self, id: &NodeId) -> PathStats {
+        self.probes.path_stats(id)
     }
 
     /// Returns the number of suspicions that this node has opened since startup.
@@ -484,21 +549,28 @@ impl Detector {
 
     /// Drops all state about nodes for which `known` returns false.
     pub(super) fn retain(&mut self, known: impl Fn(&NodeId) -> bool) {
-        self.accusers.retain(&known);
-        self.cases.retain(|id, _| known(id));
-        self.checks.retain(&known);
+        self.confirmations.retain(&known);
+        self.open_suspicions.retain(|id, _| known(id));
+        self.confirm_probes.retain(&known);
         self.reminded.retain(|id, _| known(id));
-        self.sentenced.retain(&known);
+        self.pending_declarations.retain(&known);
         self.probes.retain(&known);
-        self.speech.retain(&known);
-        self.trouble.retain(known);
+        self.one_way.retain(&known);
+        self.flapping.retain(known);
     }
 
     /// Clears all suspicions, both this node's own and those reported by other nodes.
-    pub(super) fn forget_suspicions(&mut self) {
-        let Self { cases, checks, accusers, reminded, sentenced, .. } = self;
+    pub(super) fn clear_suspicions(&mut self) {
+        let Self {
+            open_suspicions: cases,
+            confirm_probes: checks,
+            confirmations: accusers,
+            reminded,
+            pending_declarations: sentenced,
+            ..
+        } = self;
         cases.clear();
-        (*checks, *accusers) = (Checks::default(), Accusers::default());
+        (*checks, *accusers) = (ConfirmProbes::default(), Confirmations::default());
         reminded.clear();
         sentenced.clear();
     }

@@ -12,7 +12,7 @@ use bytes::Buf as _;
 use sha2::{Digest as _, Sha256};
 
 use super::swim::{
-    codec::{SHORTENED, get_header, put_item},
+    codec::{SHORTENED_BY, get_header, put_item},
     message::MessageType,
 };
 use crate::wire::MAX_PAYLOAD;
@@ -25,110 +25,111 @@ const COOKIE_LEN: usize = 8;
 /// Encoded length of a cookie or echo item, including its length prefix.
 const ITEM_LEN: usize = 2 + 1 + COOKIE_LEN;
 /// Maximum number of validated addresses to remember. An evicted address is validated again.
-const MAX_KNOWN: usize = 32_768;
+const MAX_VALIDATED: usize = 32_768;
 /// Maximum number of cookies waiting to be echoed, and of unvalidated addresses to track.
-const MAX_OWED: usize = 4_096;
+const MAX_PENDING_ADDRS: usize = 4_096;
 /// Number of full unsolicited messages sent to an unvalidated address, enough for the first minute of gossip in a
 /// 100-node cluster. After that only headers are sent, which are a twentieth of the size.
-const WHOLE_MESSAGES: u8 = 64;
+const MAX_FULL_MESSAGES: u8 = 64;
 /// Number of unsolicited messages to an unvalidated address after which every message carries a cookie. Until then only
 /// pings do, because they get a reply.
-const ASK_AFTER: u8 = 4;
+const ALWAYS_COOKIE_AFTER: u8 = 4;
 
 type Cookie = [u8; COOKIE_LEN];
 
 /// Address validation state: validated addresses, pending cookies and the current reply budget.
 #[derive(Debug)]
-pub(super) struct Echoes {
+pub(super) struct AddressValidator {
     secret: u64,
     /// Number of bytes that the packet envelope adds to a message.
     envelope: usize,
-    known: BTreeSet<SocketAddr>,
+    validated: BTreeSet<SocketAddr>,
     /// Cookies received from peers, to be echoed in the next message to each.
-    owed: BTreeMap<SocketAddr, Cookie>,
+    pending_echoes: BTreeMap<SocketAddr, Cookie>,
     /// Number of unsolicited messages sent to each unvalidated address.
-    asked: BTreeMap<SocketAddr, u8>,
+    unsolicited: BTreeMap<SocketAddr, u8>,
     /// The datagram currently being answered, if any.
-    answering: Option<Answering>,
+    budget: Option<ReplyBudget>,
     /// Number of messages truncated or suppressed since startup.
     withheld: u64,
 }
 
 /// The source of the datagram being answered, and the remaining byte budget for replies to it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Answering {
+pub(super) struct ReplyBudget {
     from: SocketAddr,
     allowance: usize,
 }
 
-impl Echoes {
+impl AddressValidator {
     pub(super) fn new(secret: u64, envelope: usize) -> Self {
         Self {
             secret,
             envelope,
-            known: BTreeSet::new(),
-            owed: BTreeMap::new(),
-            asked: BTreeMap::new(),
-            answering: None,
+            validated: BTreeSet::new(),
+            pending_echoes: BTreeMap::new(),
+            unsolicited: BTreeMap::new(),
+            budget: None,
             withheld: 0,
         }
     }
 
     /// Starts answering a datagram from `from`, with its size, `bytes`, as the reply budget.
     pub(super) fn begin(&mut self, from: SocketAddr, bytes: usize) {
-        self.answering = Some(Answering { from, allowance: bytes });
+        self.budget = Some(ReplyBudget { from, allowance: bytes });
     }
 
     /// Finishes answering the current datagram. Later messages count as unsolicited.
     pub(super) fn end(&mut self) {
-        self.answering = None;
+        self.budget = None;
     }
 
     /// Suspends the reply budget so that messages count as unsolicited. Returns the state to pass to `resume`.
-    pub(super) fn pause(&mut self) -> Option<Answering> {
-        self.answering.take()
+    pub(super) fn pause(&mut self) -> Option<ReplyBudget> {
+        self.budget.take()
     }
 
     /// Restores the reply budget that `pause` suspended.
-    pub(super) fn resume(&mut self, answering: Option<Answering>) {
-        self.answering = answering;
+    pub(super) fn resume(&mut self, answering: Option<ReplyBudget>) {
+        self.budget = answering;
     }
 
     /// Marks an address as validated.
-    pub(super) fn note_there(&mut self, addr: SocketAddr) {
-        if self.known.len() >= MAX_KNOWN && !self.known.contains(&addr) {
-            self.known.pop_first();
+    pub(super) fn mark_validated(&mut self, addr: SocketAddr) {
+        if self.validated.len() >= MAX_VALIDATED && !self.validated.contains(&addr) {
+            self.validated.pop_first();
         }
-        self.known.insert(addr);
-        self.asked.remove(&addr);
+        self.validated.insert(addr);
+        self.unsolicited.remove(&addr);
     }
 
     /// Returns true if an address has been validated.
-    pub(super) fn is_there(&self, addr: SocketAddr) -> bool {
-        self.known.contains(&addr)
+    pub(super) fn is_validated(&self, addr: SocketAddr) -> bool {
+        self.validated.contains(&addr)
     }
 
     /// Returns true if a cookie from `addr` is waiting to be echoed.
-    pub(super) fn owes(&self, addr: SocketAddr) -> bool {
-        self.owed.contains_key(&addr)
+    pub(super) fn has_pending_echo(&self, addr: SocketAddr) -> bool {
+        self.pending_echoes.contains_key(&addr)
     }
 
     /// Processes a cookie or echo item from the node at `addr`. Ignores other items.
-    pub(super) fn take(&mut self, addr: SocketAddr, item: &[u8]) {
+    pub(super) fn handle_item(&mut self, addr: SocketAddr, item: &[u8]) {
         match (item.split_first(), item.get(1..).and_then(|rest| rest.try_into().ok())) {
             (Some((&COOKIE, _)), Some(cookie))
-                if self.owed.len() < MAX_OWED || self.owed.contains_key(&addr) =>
+                if self.pending_echoes.len() < MAX_PENDING_ADDRS
+                    || self.pending_echoes.contains_key(&addr) =>
             {
-                self.owed.insert(addr, cookie);
+                self.pending_echoes.insert(addr, cookie);
             }
-            (Some((&ECHO, _)), Some(cookie)) if cookie == self.cookie(addr) => self.note_there(addr),
+            (Some((&ECHO, _)), Some(cookie)) if cookie == self.cookie(addr) => self.mark_validated(addr),
             _ => {}
         }
     }
 
     /// Returns the size of the datagram that carries a message of this length.
     fn cost(&self, length: usize) -> usize {
-        (length + self.envelope).saturating_sub(SHORTENED)
+        (length + self.envelope).saturating_sub(SHORTENED_BY)
     }
 
     fn cookie(&self, addr: SocketAddr) -> Cookie {
@@ -139,57 +140,57 @@ impl Echoes {
 
     /// Applies the amplification limits to a message for `to`. Returns the full message or only its header, with any
     /// cookie and echo that fit, or `None` if nothing may be sent.
-    pub(super) fn fit(&mut self, to: SocketAddr, message: &[u8]) -> Option<Vec<u8>> {
-        let is_known = self.known.contains(&to);
-        let echo = self.owed.get(&to).map(|cookie| (ECHO, *cookie));
-        let mut fitted = match self.answering {
-            _ if is_known => whole(message),
-            Some(answering) => self.fit_answer(answering, to, message)?,
-            None => self.fit_unasked(to, message),
+    pub(super) fn limit(&mut self, to: SocketAddr, message: &[u8]) -> Option<Vec<u8>> {
+        let is_known = self.validated.contains(&to);
+        let echo = self.pending_echoes.get(&to).map(|cookie| (ECHO, *cookie));
+        let mut fitted = match self.budget {
+            _ if is_known => copy_with_update_list(message),
+            Some(answering) => self.limit_reply(answering, to, message)?,
+            None => self.limit_unsolicited(to, message),
         };
-        let allowance =
-            self.answering.filter(|_| !is_known).map_or(usize::MAX, |answering| answering.allowance);
+        let allowance = self.budget.filter(|_| !is_known).map_or(usize::MAX, |answering| answering.allowance);
         // Pings always carry a cookie, because they get a reply that can echo it.
-        let asks = is_ping(message) || self.asked.get(&to).is_some_and(|asked| *asked > ASK_AFTER);
+        let asks =
+            is_ping(message) || self.unsolicited.get(&to).is_some_and(|asked| *asked > ALWAYS_COOKIE_AFTER);
         let cookie = (!is_known && asks).then(|| (COOKIE, self.cookie(to)));
         for (kind, bytes) in echo.into_iter().chain(cookie) {
             let length = fitted.len() + ITEM_LEN;
             if length <= MAX_PAYLOAD && self.cost(length) <= allowance {
                 put_item(&[&[kind][..], &bytes].concat(), &mut fitted);
                 if kind == ECHO {
-                    self.owed.remove(&to);
+                    self.pending_echoes.remove(&to);
                 }
             }
         }
         let cost = self.cost(fitted.len());
-        if let Some(answering) = self.answering.as_mut().filter(|_| !is_known) {
+        if let Some(answering) = self.budget.as_mut().filter(|_| !is_known) {
             answering.allowance = answering.allowance.saturating_sub(cost);
         }
         Some(fitted)
     }
 
-    fn fit_answer(&mut self, answering: Answering, to: SocketAddr, message: &[u8]) -> Option<Vec<u8>> {
-        let Answering { from, allowance } = answering;
+    fn limit_reply(&mut self, answering: ReplyBudget, to: SocketAddr, message: &[u8]) -> Option<Vec<u8>> {
+        let ReplyBudget { from, allowance } = answering;
         let may = from == to || is_relayed(message);
         let fits = |message: &Vec<u8>| may && self.cost(message.len()) <= allowance;
-        let fitted = Some(whole(message)).filter(fits);
+        let fitted = Some(copy_with_update_list(message)).filter(fits);
         let is_whole = fitted.is_some();
-        let fitted = fitted.or_else(|| bare(message).filter(fits));
+        let fitted = fitted.or_else(|| strip_to_header(message).filter(fits));
         self.withheld += u64::from(!is_whole);
         fitted
     }
 
-    fn fit_unasked(&mut self, to: SocketAddr, message: &[u8]) -> Vec<u8> {
-        if self.asked.len() >= MAX_OWED && !self.asked.contains_key(&to) {
-            self.asked.pop_first();
+    fn limit_unsolicited(&mut self, to: SocketAddr, message: &[u8]) -> Vec<u8> {
+        if self.unsolicited.len() >= MAX_PENDING_ADDRS && !self.unsolicited.contains_key(&to) {
+            self.unsolicited.pop_first();
         }
-        let asked = self.asked.entry(to).or_default();
+        let asked = self.unsolicited.entry(to).or_default();
         *asked = asked.saturating_add(1);
-        if *asked <= WHOLE_MESSAGES {
-            return whole(message);
+        if *asked <= MAX_FULL_MESSAGES {
+            return copy_with_update_list(message);
         }
         self.withheld += 1;
-        bare(message).unwrap_or_else(|| whole(message))
+        strip_to_header(message).unwrap_or_else(|| copy_with_update_list(message))
     }
 
     /// Returns the number of messages truncated or suppressed since startup.
@@ -204,8 +205,8 @@ pub(super) fn is_echo_or_cookie(item: &[u8]) -> bool {
 }
 
 /// Copies a message, adding an empty update list if it has none, so that items can be appended.
-fn whole(message: &[u8]) -> Vec<u8> {
-    let ends_with_header = bare(message).is_none_or(|bare| bare.len() > message.len());
+fn copy_with_update_list(message: &[u8]) -> Vec<u8> {
+    let ends_with_header = strip_to_header(message).is_none_or(|bare| bare.len() > message.len());
     if ends_with_header { [message, &[0, 0]].concat() } else { message.to_vec() }
 }
 
@@ -224,7 +225,7 @@ fn is_ping(mut message: &[u8]) -> bool {
 }
 
 /// Returns a message's header followed by an empty update list.
-fn bare(message: &[u8]) -> Option<Vec<u8>> {
+fn strip_to_header(message: &[u8]) -> Option<Vec<u8>> {
     let mut rest = message;
     get_header(&mut rest).ok()?;
     let head = &message[..message.len() - rest.remaining()];
@@ -236,13 +237,13 @@ mod tests {
     use super::*;
     use crate::gossip::{
         fixture::peer,
-        packet::Packet,
+        packet::SwimPacket,
         swim::{codec::put_header, message::SwimHeader},
     };
 
     const ENVELOPE: usize = 40;
     /// Number of bytes by which a datagram is longer than its message.
-    const OVERHEAD: usize = ENVELOPE - SHORTENED;
+    const OVERHEAD: usize = ENVELOPE - SHORTENED_BY;
 
     fn message(more: usize) -> Vec<u8> {
         let header =
@@ -257,53 +258,54 @@ mod tests {
     }
 
     fn items(message: &[u8]) -> Vec<Vec<u8>> {
-        Packet::decode(message).unwrap().items().map(<[u8]>::to_vec).collect()
+        SwimPacket::decode(message).unwrap().items().map(<[u8]>::to_vec).collect()
     }
 
     #[test]
-    fn an_answer_is_no_larger_than_what_came_and_goes_back_to_where_it_came_from() {
-        let (mut echoes, to) = (Echoes::new(1, ENVELOPE), peer(2).addr());
+    fn reply_is_no_larger_than_request_and_goes_only_to_its_source() {
+        let (mut echoes, to) = (AddressValidator::new(1, ENVELOPE), peer(2).addr());
         for received in 0..400 {
             for more in [0, 30, 300] {
-                let mut echoes = Echoes::new(1, ENVELOPE);
+                let mut echoes = AddressValidator::new(1, ENVELOPE);
                 echoes.begin(to, received);
-                let sent = echoes.fit(to, &message(more)).map_or(0, |fitted| fitted.len() + OVERHEAD);
+                let sent = echoes.limit(to, &message(more)).map_or(0, |fitted| fitted.len() + OVERHEAD);
                 assert!(sent <= received, "{sent} for {received}");
             }
         }
         echoes.begin(peer(3).addr(), 1_200);
-        assert_eq!(echoes.fit(to, &message(0)), None, "another's address");
+        assert_eq!(echoes.limit(to, &message(0)), None, "another's address");
         echoes.begin(to, message(0).len() + OVERHEAD + ITEM_LEN);
-        assert!(echoes.fit(to, &message(0)).is_some());
-        assert_eq!(echoes.fit(to, &message(0)), None, "one answer has used it up");
+        assert!(echoes.limit(to, &message(0)).is_some());
+        assert_eq!(echoes.limit(to, &message(0)), None, "one answer has used it up");
     }
 
     #[test]
-    fn whoever_echoes_its_cookie_is_told_everything() {
-        let (mut echoes, mut other) = (Echoes::new(1, ENVELOPE), Echoes::new(2, ENVELOPE));
+    fn echoed_cookie_lifts_amplification_limits() {
+        let (mut echoes, mut other) =
+            (AddressValidator::new(1, ENVELOPE), AddressValidator::new(2, ENVELOPE));
         let (me, to) = (peer(1).addr(), peer(2).addr());
-        let asked = echoes.fit(to, &message(0)).unwrap();
-        items(&asked).iter().for_each(|item| other.take(me, item));
+        let asked = echoes.limit(to, &message(0)).unwrap();
+        items(&asked).iter().for_each(|item| other.handle_item(me, item));
         other.begin(me, asked.len() + OVERHEAD);
-        let answer = other.fit(me, &message(0)).unwrap();
+        let answer = other.limit(me, &message(0)).unwrap();
         assert!(answer.len() <= asked.len());
         for (addr, is_there) in [(peer(3).addr(), false), (to, true)] {
-            items(&answer).iter().for_each(|item| echoes.take(addr, item));
-            assert_eq!(echoes.known.contains(&addr), is_there, "a cookie is of one address");
+            items(&answer).iter().for_each(|item| echoes.handle_item(addr, item));
+            assert_eq!(echoes.validated.contains(&addr), is_there, "a cookie is of one address");
         }
         echoes.begin(to, 0);
-        assert_eq!(echoes.fit(to, &message(300)).unwrap(), message(300));
+        assert_eq!(echoes.limit(to, &message(300)).unwrap(), message(300));
     }
 
     #[test]
-    fn an_address_that_never_echoes_gets_headers_after_a_while() {
-        let (mut echoes, to) = (Echoes::new(1, ENVELOPE), peer(2).addr());
+    fn unvalidated_address_eventually_gets_only_headers() {
+        let (mut echoes, to) = (AddressValidator::new(1, ENVELOPE), peer(2).addr());
         let lengths: Vec<_> =
-            (0..=WHOLE_MESSAGES).map(|_| echoes.fit(to, &message(300)).unwrap().len()).collect();
+            (0..=MAX_FULL_MESSAGES).map(|_| echoes.limit(to, &message(300)).unwrap().len()).collect();
         assert_eq!(lengths[0], message(300).len() + ITEM_LEN);
-        assert_eq!(lengths[usize::from(WHOLE_MESSAGES)], message(0).len() + ITEM_LEN);
+        assert_eq!(lengths[usize::from(MAX_FULL_MESSAGES)], message(0).len() + ITEM_LEN);
         assert_eq!(echoes.withheld(), 1);
-        echoes.note_there(to);
-        assert_eq!(echoes.fit(to, &message(300)).unwrap().len(), message(300).len());
+        echoes.mark_validated(to);
+        assert_eq!(echoes.limit(to, &message(300)).unwrap().len(), message(300).len());
     }
 }

@@ -2,30 +2,32 @@
 
 use std::time::{Duration, Instant};
 
-use super::{horizon::Horizon, peer::Peer, roster::Roster, swim::foca_adapter::Engine, timing::Timing};
+use super::{
+    horizon::EpochLimit, peer::Peer, roster::MemberTable, swim::foca_adapter::FocaAdapter, timing::Timing,
+};
 
 /// A read-only view of the cluster at one instant, shared with the gossip components.
 #[derive(Clone, Copy)]
-pub(super) struct Facts<'a> {
+pub(super) struct GossipContext<'a> {
     pub(super) now: Instant,
-    pub(super) horizon: Horizon,
+    pub(super) epoch_limit: EpochLimit,
     pub(super) timing: &'a Timing,
-    pub(super) engine: &'a Engine,
-    pub(super) roster: &'a Roster,
+    pub(super) swim: &'a FocaAdapter,
+    pub(super) members: &'a MemberTable,
     /// True shortly after this node rejoined following a partition, while nodes on its former side may still consider
     /// the other side failed.
     pub(super) is_settling: bool,
 }
 
-impl Facts<'_> {
+impl GossipContext<'_> {
     /// Returns this node's identity in its current generation.
     pub(super) fn me(&self) -> Peer {
-        self.engine.me()
+        self.swim.me()
     }
 
     /// Returns the number of active nodes, including this one.
     pub(super) fn size(&self) -> usize {
-        self.engine.size()
+        self.swim.size()
     }
 
     /// Returns the number of active nodes, excluding this one.
@@ -34,24 +36,24 @@ impl Facts<'_> {
     }
 
     /// Returns how long this node has heard from no peer, if that exceeds the isolation timeout.
-    pub(super) fn long_silence(&self) -> Option<Duration> {
-        self.roster.silence(self.now).filter(|silence| *silence > self.timing.deaf_after())
+    pub(super) fn isolated_for(&self) -> Option<Duration> {
+        self.members.silence(self.now).filter(|silence| *silence > self.timing.isolation_timeout())
     }
 }
 
 /// Builds the read-only context from the components and the current time. It is a macro so that it borrows only the
 /// fields that it reads; a method would borrow all components and prevent mutating any of them.
-macro_rules! facts {
+macro_rules! gossip_context {
     ($parts:expr, $now:expr) => {
-        $crate::gossip::facts::Facts {
+        $crate::gossip::facts::GossipContext {
             now: $now,
-            horizon: $parts.horizon,
+            epoch_limit: $parts.epoch_limit,
             timing: &$parts.timing,
-            engine: &$parts.engine,
-            roster: &$parts.roster,
+            swim: &$parts.swim,
+            members: &$parts.members,
             is_settling: $parts.partition.is_settling($now),
         }
     };
 }
 
-pub(super) use facts;
+pub(super) use gossip_context;

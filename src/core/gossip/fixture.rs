@@ -8,13 +8,13 @@ use std::{
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use super::{
-    facts::Facts,
-    horizon::Horizon,
+    facts::GossipContext,
+    horizon::EpochLimit,
     peer::Peer,
-    record::{Goodbye, Reader, Record, Stamp},
-    roster::Roster,
+    record::{LeaveMessage, Record, RecordVerifier, Stamp},
+    roster::MemberTable,
     swim::{
-        foca_adapter::Engine,
+        foca_adapter::FocaAdapter,
         member::{MemberState, SwimStatus},
     },
     timing::Timing,
@@ -36,8 +36,8 @@ pub(super) fn cluster() -> ClusterName {
 }
 
 /// Returns the signed leave message of a test node's first generation.
-pub(super) fn goodbye(number: u8) -> Goodbye {
-    Goodbye::say(&key(number), &cluster(), peer(number))
+pub(super) fn signed_leave(number: u8) -> LeaveMessage {
+    LeaveMessage::sign(&key(number), &cluster(), peer(number))
 }
 
 /// Returns an arbitrary instant to use as the start of a test.
@@ -48,40 +48,45 @@ pub(super) fn start() -> Instant {
 
 /// Returns a test node's signed metadata record with the given version.
 pub(super) fn record(number: u8, version: u32) -> Arc<Record> {
-    let metadata = Metadata::nameless(peer(number).id);
+    let metadata = Metadata::placeholder(peer(number).id);
     let stamp = Stamp { epoch: Epoch(1), version };
     Record::write(&key(number), &cluster(), (peer(number).addr(), stamp, 0), metadata).unwrap()
 }
 
 /// Node 1's view of the cluster.
-pub(super) struct View {
-    pub(super) engine: Engine,
-    pub(super) roster: Roster,
+pub(super) struct ClusterFixture {
+    pub(super) swim: FocaAdapter,
+    pub(super) members: MemberTable,
     pub(super) timing: Timing,
     pub(super) now: Instant,
-    pub(super) horizon: Horizon,
+    pub(super) epoch_limit: EpochLimit,
     pub(super) is_settling: bool,
 }
 
-impl View {
+impl ClusterFixture {
     /// Creates node 1's view with the given members, all alive.
     pub(super) fn of(numbers: impl IntoIterator<Item = u8>) -> Self {
         let now = start();
-        let (timing, horizon) = (Timing::LAN, Horizon::new(Epoch(0), now));
-        let engine =
-            Engine::new(peer(1), &timing, StdRng::seed_from_u64(2), Reader::new(cluster(), Record::read));
-        let roster = Roster::new(peer(1).id);
-        let mut view = Self { engine, roster, timing, now, horizon, is_settling: false };
+        let (timing, horizon) = (Timing::LAN, EpochLimit::new(Epoch(0), now));
+        let engine = FocaAdapter::new(
+            peer(1),
+            &timing,
+            StdRng::seed_from_u64(2),
+            RecordVerifier::new(cluster(), Record::read),
+        );
+        let table = MemberTable::new(peer(1).id);
+        let mut view =
+            Self { swim: engine, members: table, timing, now, epoch_limit: horizon, is_settling: false };
         numbers.into_iter().for_each(|number| view.apply(MemberState::alive(peer(number))));
         view
     }
 
     /// Applies a member state to the SWIM engine and updates the member table.
     pub(super) fn apply(&mut self, member: MemberState) {
-        self.engine.apply(member, super::action::Telling::Quiet);
-        while self.engine.poll_output().is_some() {}
-        let touched = self.engine.take_touched();
-        self.roster.refresh(touched, &self.engine, MemberStatus::Alive, self.now);
+        self.swim.apply(member, super::action::Dissemination::LocalOnly);
+        while self.swim.poll_output().is_some() {}
+        let touched = self.swim.take_touched();
+        self.members.refresh(touched, &self.swim, MemberStatus::Alive, self.now);
     }
 
     /// Marks a member as suspect.
@@ -90,21 +95,21 @@ impl View {
     }
 
     /// Records direct contact with a member.
-    pub(super) fn hear(&mut self, number: u8) {
-        self.roster.note_heard(peer(number), self.now);
+    pub(super) fn record_contact(&mut self, number: u8) {
+        self.members.record_contact(peer(number), self.now);
     }
 
-    pub(super) fn wait(&mut self, wait: Duration) {
+    pub(super) fn advance(&mut self, wait: Duration) {
         self.now += wait;
     }
 
-    pub(super) fn facts(&self) -> Facts<'_> {
-        Facts {
+    pub(super) fn context(&self) -> GossipContext<'_> {
+        GossipContext {
             now: self.now,
-            horizon: self.horizon,
+            epoch_limit: self.epoch_limit,
             timing: &self.timing,
-            engine: &self.engine,
-            roster: &self.roster,
+            swim: &self.swim,
+            members: &self.members,
             is_settling: self.is_settling,
         }
     }

@@ -15,17 +15,17 @@ use rand::{SeedableRng as _, rngs::StdRng};
 use zeroize::Zeroizing;
 
 use super::{
-    ExchangeId, Gossip, NoAnswer, Peer, Settings, Timing,
+    DialError, ExchangeId, Gossip, Peer, Settings, Timing,
     challenge::Challenge,
     frame::{self, FrameError},
     leaving,
     metadata::{MAX_METADATA, decode as decode_metadata, encode as encode_metadata},
-    own::Own,
-    parts::Phase,
-    peer::put_life,
-    record::{Goodbye, Reader, Record, Stamp},
+    own::LocalKey,
+    parts::GossipPhase,
+    peer::put_generation,
+    record::{LeaveMessage, Record, RecordVerifier, Stamp},
     rumours::{self, Accusation, Evidence, Rumour},
-    state::{Enclosed, EncodedState, Majority, Reply, Request, SharedState, Standing},
+    state::{EmbeddedDatagrams, EncodedState, QuorumConfidence, Reply, Request, SharedState, SideStrength},
     swim::{
         codec::{get_header, get_member, put_header, put_item, put_member, restore, shorten},
         member::{MemberState, SwimStatus},
@@ -33,7 +33,7 @@ use super::{
     },
 };
 use crate::{
-    membership::{FoundingNews, Metadata},
+    membership::{BootstrapSummary, Metadata},
     node::{ClusterName, Endpoints, Epoch, NodeId, NodeName, Role, Tags},
     signing::{KEY_LEN, NodeKey, fixture::key},
     wire::{self, Kind},
@@ -41,9 +41,9 @@ use crate::{
 
 /// Maximum number of packets and events that one input may cause: a leave message goes to 128 members, and each of the
 /// 40 members in a datagram causes at most one response and one connection.
-const MOST_SENT: usize = 512;
+const MAX_OUTPUTS: usize = 512;
 /// Minimum number of input bytes needed to refer to a node.
-const MENTION: usize = NodeId::LEN;
+const MIN_BYTES_PER_NODE: usize = NodeId::LEN;
 
 /// Checks that SWIM headers and members re-encode to the bytes they were decoded from, and that restoring and then
 /// shortening a message's destination is lossless.
@@ -87,15 +87,15 @@ pub(crate) fn metadata(data: &[u8]) {
 /// Checks that every stream frame that decodes survives a round trip through the encoder.
 pub(crate) fn frame(data: &[u8]) {
     if let Ok(request) = frame::read::<Request>(data) {
-        rewrite(&request);
-        if let Request::Exchange(state) | Request::Trade(state, _) = request {
-            restate(state);
+        assert_round_trip(&request);
+        if let Request::Exchange(state) | Request::SyncEntries(state, _) = request {
+            assert_state_round_trip(state);
         }
     }
     if let Ok(reply) = frame::read::<Reply>(data) {
-        rewrite(&reply);
+        assert_round_trip(&reply);
         if let Reply::State(state) = reply {
-            restate(state);
+            assert_state_round_trip(state);
         }
     }
     if let Ok(state) = state(&mut Unstructured::new(data)) {
@@ -105,7 +105,7 @@ pub(crate) fn frame(data: &[u8]) {
     }
 }
 
-fn rewrite<T: minicbor::Encode<()> + for<'b> minicbor::Decode<'b, ()>>(value: &T) {
+fn assert_round_trip<T: minicbor::Encode<()> + for<'b> minicbor::Decode<'b, ()>>(value: &T) {
     let bytes = frame::write(value);
     let again: T = frame::read(&bytes).expect("it was written here");
     assert_eq!(frame::write(&again), bytes);
@@ -117,7 +117,7 @@ fn decode(encoded: EncodedState) -> Result<SharedState, FrameError> {
     SharedState::decode(encoded, |_| true, |_| true, first, &reader())
 }
 
-fn restate(encoded: EncodedState) {
+fn assert_state_round_trip(encoded: EncodedState) {
     let Ok(state) = decode(encoded) else { return };
     let bytes = frame::write(&state.encode());
     let again = frame::read(&bytes).ok().and_then(|encoded| decode(encoded).ok());
@@ -134,8 +134,8 @@ fn id(number: u8) -> NodeId {
 }
 
 /// Returns a verifier for the test cluster's signed records.
-fn reader() -> Reader {
-    Reader::new(cluster(), Record::read)
+fn reader() -> RecordVerifier {
+    RecordVerifier::new(cluster(), Record::read)
 }
 
 /// Returns the key of one of the six test nodes, or node 1's key for any other id.
@@ -144,9 +144,9 @@ fn key_of(id: NodeId) -> NodeKey {
 }
 
 /// Generates a validly signed leave message for an arbitrary test peer.
-fn goodbye(u: &mut Unstructured<'_>) -> Result<Goodbye> {
+fn arbitrary_leave(u: &mut Unstructured<'_>) -> Result<LeaveMessage> {
     let life = peer(u)?;
-    Ok(Goodbye::say(&key_of(life.id), &cluster(), life))
+    Ok(LeaveMessage::sign(&key_of(life.id), &cluster(), life))
 }
 
 fn addr(number: u8) -> SocketAddr {
@@ -164,7 +164,7 @@ fn own_metadata() -> Metadata {
         expect: None,
         endpoints: Endpoints::new(),
         tags: Tags::new(),
-        founding: FoundingNews::default(),
+        founding: BootstrapSummary::default(),
     }
 }
 
@@ -184,12 +184,12 @@ fn member(u: &mut Unstructured<'_>) -> Result<MemberState> {
     Ok(MemberState::new(peer(u)?, incarnation, state))
 }
 
-fn some<T>(
+fn arbitrary_list<T>(
     u: &mut Unstructured<'_>,
-    most: usize,
+    max: usize,
     mut one: impl FnMut(&mut Unstructured<'_>) -> Result<T>,
 ) -> Result<Vec<T>> {
-    (0..u.int_in_range(0..=most)?).map(|_| one(u)).collect()
+    (0..u.int_in_range(0..=max)?).map(|_| one(u)).collect()
 }
 
 /// Takes up to 255 bytes of fuzz input unchanged.
@@ -217,14 +217,20 @@ fn record(u: &mut Unstructured<'_>) -> Result<Arc<Record>> {
 fn state(u: &mut Unstructured<'_>) -> Result<SharedState> {
     Ok(SharedState {
         sender: peer(u)?,
-        members: some(u, 8, member)?,
-        left: some(u, 4, goodbye)?,
-        records: some(u, 3, record)?,
-        standing: Standing {
-            majority: *u.choose(&[Majority::No, Majority::Perhaps, Majority::Certain])?,
-            heard: u.arbitrary()?,
+        members: arbitrary_list(u, 8, member)?,
+        left: arbitrary_list(u, 4, arbitrary_leave)?,
+        records: arbitrary_list(u, 3, record)?,
+        strength: SideStrength {
+            majority: *u.choose(&[
+                QuorumConfidence::No,
+                QuorumConfidence::Possible,
+                QuorumConfidence::Certain,
+            ])?,
+            recent_contacts: u.arbitrary()?,
         },
-        away: some(u, 8, |u| Ok((peer(u)?.id, Duration::from_secs(u.arbitrary::<u32>()?.into()))))?,
+        absences: arbitrary_list(u, 8, |u| {
+            Ok((peer(u)?.id, Duration::from_secs(u.arbitrary::<u32>()?.into())))
+        })?,
         is_partial: false,
     })
 }
@@ -236,7 +242,7 @@ fn item(u: &mut Unstructured<'_>) -> Result<Vec<u8>> {
             let owner = if u.ratio(7, 8)? { record.life().peer() } else { peer(u)? };
             Rumour::Metadata(owner, record)
         }
-        1 => Rumour::Left(goodbye(u)?.into()),
+        1 => Rumour::Left(arbitrary_leave(u)?.into()),
         2 => Rumour::Accused(Accusation {
             from: peer(u)?.id,
             accused: peer(u)?,
@@ -280,14 +286,14 @@ fn message(u: &mut Unstructured<'_>, to: Peer) -> Result<Vec<u8>> {
     let header = SwimHeader { src: peer(u)?, src_incarnation: u.arbitrary()?, dst, message };
     let mut out = Vec::new();
     put_header(&header, &mut out);
-    let updates = some(u, 6, member)?;
+    let updates = arbitrary_list(u, 6, member)?;
     // Occasionally write a wrong count.
     let count = if u.ratio(31, 32)? { u16::try_from(updates.len()).unwrap_or(0) } else { u.arbitrary()? };
     out.put_u16(count);
     for update in updates {
         put_member(&update, &mut out);
     }
-    for item in some(u, 3, item)? {
+    for item in arbitrary_list(u, 3, item)? {
         out.put_u16(u16::try_from(item.len()).unwrap_or(0));
         out.extend(item);
     }
@@ -296,13 +302,13 @@ fn message(u: &mut Unstructured<'_>, to: Peer) -> Result<Vec<u8>> {
 
 /// Generates a duplicate-identity challenge, as sent by another process that has the key of the node under test.
 fn challenge(u: &mut Unstructured<'_>) -> Result<Challenge> {
-    let mut own = Own::new(key(1), cluster(), u.arbitrary()?, None);
+    let mut own = LocalKey::new(key(1), cluster(), u.arbitrary()?, None);
     let mut rng = StdRng::seed_from_u64(u.arbitrary()?);
     own.challenge(addr(u.int_in_range(1..=9)?), peer(u)?, &mut rng).ok_or(arbitrary::Error::IncorrectFormat)
 }
 
 /// The gossip state machine under test, with its outgoing connections that still await a response.
-struct Victim {
+struct GossipUnderTest {
     gossip: Gossip,
     now: Instant,
     dials: Vec<ExchangeId>,
@@ -326,22 +332,22 @@ pub(crate) fn hostile_peers(data: &[u8], now: Instant) {
         seed: 1,
     };
     let gossip = Gossip::new(settings, now).expect("its metadata is small");
-    let mut victim = Victim { gossip, now, dials: Vec::new() };
+    let mut victim = GossipUnderTest { gossip, now, dials: Vec::new() };
     victim.drain();
     let mut u = Unstructured::new(data);
     // Run until the input is exhausted. The bound allows extra members because structured input can name a node in
     // fewer bytes than an id.
-    while !u.is_empty() && victim.turn(&mut u).is_ok() {
+    while !u.is_empty() && victim.step(&mut u).is_ok() {
         victim.drain();
         let known = victim.gossip.membership().members.len();
-        assert!(known <= 8 + data.len() / MENTION, "{known} members of {} bytes", data.len());
+        assert!(known <= 8 + data.len() / MIN_BYTES_PER_NODE, "{known} members of {} bytes", data.len());
     }
     victim.drain();
-    victim.still_answers(data);
+    victim.assert_responsive(data);
 }
 
-impl Victim {
-    fn turn(&mut self, u: &mut Unstructured<'_>) -> Result<()> {
+impl GossipUnderTest {
+    fn step(&mut self, u: &mut Unstructured<'_>) -> Result<()> {
         let from = addr(u.int_in_range(1..=8)?);
         match u.int_in_range(0..=15_u8)? {
             0..=4 => {
@@ -349,8 +355,8 @@ impl Victim {
                 self.datagram(from, Kind::Swim, &message);
             }
             5 => {
-                let goodbye = leaving::payload(&goodbye(u)?);
-                self.datagram(from, Kind::Goodbye, &goodbye);
+                let leave = leaving::payload(&arbitrary_leave(u)?);
+                self.datagram(from, Kind::Goodbye, &leave);
             }
             6 => {
                 let kind = *u.choose(&[Kind::Swim, Kind::Goodbye, Kind::Request, Kind::Reply])?;
@@ -372,10 +378,14 @@ impl Victim {
                 1..=5 => {
                     self.gossip.join([addr(u.int_in_range(1..=8)?)], self.now);
                 }
-                6..=10 => self.gossip.set_seeds(some(u, 4, |u| u.int_in_range(1..=8).map(addr))?, self.now),
+                6..=10 => self
+                    .gossip
+                    .set_seeds(arbitrary_list(u, 4, |u| u.int_in_range(1..=8).map(addr))?, self.now),
                 _ => {
-                    self.gossip
-                        .set_voters(some(u, 6, |u| Ok(id(u.int_in_range(1..=6)?)))?, u.int_in_range(0..=6)?);
+                    self.gossip.set_voters(
+                        arbitrary_list(u, 6, |u| Ok(id(u.int_in_range(1..=6)?)))?,
+                        u.int_in_range(0..=6)?,
+                    );
                     self.gossip.send_founding(id(u.int_in_range(1..=6)?), raw(u)?, self.now);
                 }
             },
@@ -395,14 +405,14 @@ impl Victim {
     fn request(&self, u: &mut Unstructured<'_>) -> Result<Vec<u8>> {
         Ok(match u.int_in_range(0..=6)? {
             0 => frame::write(&Request::Exchange(state(u)?.encode())),
-            1 => frame::write(&Request::Compare(u.arbitrary()?)),
+            1 => frame::write(&Request::SyncDigest(u.arbitrary()?)),
             2 => {
                 let (from, message) = (peer(u)?.id, raw(u)?);
-                let seal = Own::new(key_of(from), cluster(), 0, None).seal_message(id(1), &message);
-                frame::write(&Request::Founding(seal, message.into()))
+                let seal = LocalKey::new(key_of(from), cluster(), 0, None).sign_message(id(1), &message);
+                frame::write(&Request::Bootstrap(seal, message.into()))
             }
             3 => frame::write(&Request::Swim(message(u, *self.gossip.me())?.into())),
-            4 => frame::write(&Request::Trade(state(u)?.encode(), raw(u)?.into())),
+            4 => frame::write(&Request::SyncEntries(state(u)?.encode(), raw(u)?.into())),
             5 => frame::write(&Request::Challenge(challenge(u)?)),
             _ => raw(u)?,
         })
@@ -415,23 +425,23 @@ impl Victim {
         let exchange = self.dials.swap_remove(u.choose_index(self.dials.len())?);
         let payload = match u.int_in_range(0..=11_u8)? {
             0..=2 => frame::write(&Reply::State(state(u)?.encode())),
-            3 => frame::write(u.choose(&[Reply::Same, Reply::Silent, Reply::Taken])?),
+            3 => frame::write(u.choose(&[Reply::Same, Reply::Declined, Reply::Ack])?),
             4 => {
-                let answers = some(u, 3, |u| {
+                let answers = arbitrary_list(u, 3, |u| {
                     let message = shorten(&message(u, *self.gossip.me())?);
                     Ok(wire::seal(&cluster(), Kind::Swim, &message).to_vec().into())
                 })?;
-                frame::write(&Reply::Swim(Enclosed(answers)))
+                frame::write(&Reply::Swim(EmbeddedDatagrams(answers)))
             }
             5 => raw(u)?,
             6 => frame::write(&Reply::Differ(raw(u)?.into())),
             7 => {
                 let (challenge, life) = (challenge(u)?, peer(u)?);
-                let own = Own::new(key_of(life.id), cluster(), u.arbitrary()?, None);
+                let own = LocalKey::new(key_of(life.id), cluster(), u.arbitrary()?, None);
                 frame::write(&Reply::Proof(own.prove(&challenge, life, u.arbitrary()?)))
             }
             failure => {
-                self.gossip.handle_reply(exchange, Err(no_answer(failure)), self.now);
+                self.gossip.handle_reply(exchange, Err(dial_error(failure)), self.now);
                 return Ok(());
             }
         };
@@ -461,7 +471,7 @@ impl Victim {
     fn drain(&mut self) {
         let mut sent = 0;
         while let Some(transmit) = self.gossip.poll_transmit() {
-            sendable(transmit.to);
+            assert_sendable(transmit.to);
             assert!(transmit.payload.len() <= wire::MAX_DATAGRAM, "{} bytes", transmit.payload.len());
             let (kind, payload) = wire::open(&cluster(), &transmit.payload).expect("it was sealed here");
             if kind == Kind::Swim {
@@ -470,7 +480,7 @@ impl Victim {
             sent += 1;
         }
         while let Some(dial) = self.gossip.poll_dial() {
-            sendable(dial.to);
+            assert_sendable(dial.to);
             let opened = wire::open(&cluster(), &dial.frame).map(|(kind, _)| kind);
             assert_eq!((opened, dial.frame.len() <= wire::MAX_FRAME), (Ok(Kind::Request), true));
             self.dials.push(dial.exchange);
@@ -479,7 +489,7 @@ impl Victim {
         while self.gossip.poll_event().is_some() {
             sent += 1;
         }
-        assert!(sent <= MOST_SENT, "{sent} packets and events after one input");
+        assert!(sent <= MAX_OUTPUTS, "{sent} packets and events after one input");
         let me = *self.gossip.me();
         assert_eq!((me.id, me.addr()), (id(1), addr(1)));
         assert!(me.epoch().0 <= Epoch::LAST.0, "{} does not travel", me.epoch());
@@ -488,17 +498,17 @@ impl Victim {
     }
 
     /// Checks that the machine still responds to a previously unknown node, over both TCP and UDP.
-    fn still_answers(&mut self, data: &[u8]) {
-        if self.gossip.parts.phase != Phase::Running {
+    fn assert_responsive(&mut self, data: &[u8]) {
+        if self.gossip.parts.phase != GossipPhase::Running {
             return;
         }
         let mut secret = Zeroizing::new([0xEE; KEY_LEN]);
         secret[..4].copy_from_slice(&crc32fast::hash(data).to_be_bytes());
-        let own = Own::new(NodeKey::new(&secret), cluster(), 0, None);
+        let own = LocalKey::new(NodeKey::new(&secret), cluster(), 0, None);
         let stamp = Stamp { epoch: me().epoch(), version: 1 };
         let record = own.record(addr(200), stamp, own_metadata()).expect("it is small");
         let stranger = record.life().peer();
-        let request = frame::write(&Request::Compare(0));
+        let request = frame::write(&Request::SyncDigest(0));
         let request = wire::seal(&cluster(), Kind::Request, &request);
         let reply =
             self.gossip.handle_request(stranger.addr(), &mut request.to_vec(), self.now).expect("an answer");
@@ -512,7 +522,7 @@ impl Victim {
         put_item(&Rumour::Metadata(stranger, record).encode(), &mut ping);
         self.datagram(stranger.addr(), Kind::Swim, &shorten(&ping));
         let mut mine = Vec::new();
-        put_life(&me, &mut mine);
+        put_generation(&me, &mut mine);
         let answered = std::iter::from_fn(|| self.gossip.poll_transmit()).any(|transmit| {
             let opened = wire::open(&cluster(), &transmit.payload);
             let from_me = |(_, payload): (Kind, &[u8])| payload.starts_with(&mine);
@@ -523,16 +533,16 @@ impl Victim {
 }
 
 /// Maps a number from the fuzz input to a connection failure, covering every kind of failure.
-fn no_answer(failure: u8) -> NoAnswer {
+fn dial_error(failure: u8) -> DialError {
     match failure {
-        8 => NoAnswer::Refused,
-        9 => NoAnswer::Closed,
-        10 => NoAnswer::Unreached(Timing::LAN.unreached),
-        _ => NoAnswer::Failed("no route".to_owned()),
+        8 => DialError::Refused,
+        9 => DialError::Closed,
+        10 => DialError::Unreached(Timing::LAN.unreached),
+        _ => DialError::Failed("no route".to_owned()),
     }
 }
 
-fn sendable(to: SocketAddr) {
+fn assert_sendable(to: SocketAddr) {
     assert!(to.port() != 0 && !to.ip().is_unspecified() && !to.ip().is_multicast(), "sent to {to}");
 }
 
@@ -542,11 +552,11 @@ mod tests {
 
     /// A kind of connection failure that no input number maps to would never be fuzzed.
     #[test]
-    fn every_failure_of_a_dial_is_drawn() {
-        let drawn = [8, 9, 10, 11].map(no_answer);
+    fn fuzzer_generates_every_dial_error() {
+        let drawn = [8, 9, 10, 11].map(dial_error);
         assert!(matches!(
             drawn,
-            [NoAnswer::Refused, NoAnswer::Closed, NoAnswer::Unreached(_), NoAnswer::Failed(_)]
+            [DialError::Refused, DialError::Closed, DialError::Unreached(_), DialError::Failed(_)]
         ));
     }
 }

@@ -6,17 +6,17 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use zeroize::Zeroizing;
 
 use super::{
-    Gossip, NoAnswer, Record, Settings, Timing,
+    DialError, Gossip, Record, Settings, Timing,
     fixture::{cluster, peer, start},
     frame, leaving,
-    packet::Packet,
-    peer::get_life,
+    packet::SwimPacket,
+    peer::get_generation,
     protocol::{self, PROBE},
     state::{EncodedState, Reply, Request},
     swim::codec,
 };
 use crate::{
-    bootstrap::{Body, Message, protocols::Mismatch},
+    bootstrap::{Body, Message, protocols::PeerProtocolMismatch},
     membership::Metadata,
     node::{Epoch, Role},
     signing::fixture::key,
@@ -45,7 +45,7 @@ fn open(file: &str, name: &str) -> (Kind, Vec<u8>) {
     let is_sealed = !name.starts_with("plain");
     let wire = Wire::new(cluster(), is_sealed.then(encryption));
     assert!(wire.gate().admits(&packet, packet.len(), None), "{name}");
-    let opened = wire.open_whole(&mut packet, None).unwrap();
+    let opened = wire.open_in_place(&mut packet, None).unwrap();
     let proof = if is_sealed && opened.kind == Kind::Request { FRESHNESS_PROOF } else { 0 };
     (opened.kind, opened.payload[proof..].to_vec())
 }
@@ -58,7 +58,7 @@ fn agent(encryption: Option<Encryption>) -> Gossip {
         addr: peer(1).addr(),
         epoch: Epoch(1),
         former: None,
-        metadata: Metadata::nameless(peer(1).id),
+        metadata: Metadata::placeholder(peer(1).id),
         cached: vec![],
         encryption,
         read_record: Record::read,
@@ -69,11 +69,11 @@ fn agent(encryption: Option<Encryption>) -> Gossip {
 
 /// The verified record of a state's sender.
 fn sender_of(state: EncodedState) -> Arc<Record> {
-    let state = agent(None).parts.read_state(state).unwrap();
+    let state = agent(None).parts.decode_state(state).unwrap();
     state.records.into_iter().find(|record| record.owner() == state.sender.id).unwrap()
 }
 
-fn incompatible(agent: &mut Gossip) -> Vec<(SocketAddr, Mismatch)> {
+fn incompatible(agent: &mut Gossip) -> Vec<(SocketAddr, PeerProtocolMismatch)> {
     agent.check_protocols(&[], start()).incompatible.into_iter().collect()
 }
 
@@ -97,7 +97,7 @@ fn states_of_protocol_2_decode_in_each_envelope() {
 #[test]
 fn replies_of_protocol_2_decode() {
     let reply = |name| frame::read::<Reply>(&open(PROTOCOL_2, name).1).unwrap();
-    assert!(matches!(reply("plain-taken-reply"), Reply::Taken));
+    assert!(matches!(reply("plain-taken-reply"), Reply::Ack));
     let Reply::State(state) = reply("plain-state-reply") else { panic!("not a state") };
     assert_eq!(sender_of(state).metadata().expect, 2.try_into().ok());
 }
@@ -106,7 +106,7 @@ fn replies_of_protocol_2_decode() {
 fn bootstrap_messages_of_protocol_2_decode() {
     let body = |number| {
         let (_, payload) = open(PROTOCOL_2, &format!("plain-bootstrap-{number}"));
-        let Request::Founding(_, message) = frame::read(&payload).unwrap() else { panic!("{number}") };
+        let Request::Bootstrap(_, message) = frame::read(&payload).unwrap() else { panic!("{number}") };
         frame::read::<Message>(&message).unwrap().body
     };
     let bodies = [1, 2, 3, 4, 5, 6, 7].map(body);
@@ -122,18 +122,21 @@ fn datagrams_of_protocol_2_decode() {
         let (kind, payload) = open(PROTOCOL_2, &format!("{envelope}-goodbye"));
         let (left, seal) = leaving::read(&payload).unwrap();
         assert_eq!(kind, Kind::Goodbye);
-        assert!(agent(None).parts.engine.reader().goodbye(left, seal).is_some(), "the signature is valid");
+        assert!(
+            agent(None).parts.swim.verifier().verify_leave(left, seal).is_some(),
+            "the signature is valid"
+        );
         // The agent that left is the receiver of the SWIM message.
         let (kind, payload) = open(PROTOCOL_2, &format!("{envelope}-swim"));
         let message = codec::restore(&payload, &left).unwrap();
-        let header = Packet::open(&message).unwrap().unwrap().header;
+        let header = SwimPacket::open(&message).unwrap().unwrap().header;
         assert_eq!((kind, header.src.addr(), header.dst), (Kind::Swim, SENDER.parse().unwrap(), left));
-        assert_eq!(get_life(&mut &payload[..]).unwrap(), header.src);
+        assert_eq!(get_generation(&mut &payload[..]).unwrap(), header.src);
     }
 }
 
 #[test]
-fn a_request_of_protocol_1_identifies_its_sender() {
+fn protocol_1_request_identifies_its_sender() {
     let sender: SocketAddr = SENDER.parse().unwrap();
     for name in ["plain-exchange", "sealed-exchange"] {
         assert_eq!(protocol::older_sender(&open(PROTOCOL_1, name).1), Some(sender), "{name}");
@@ -142,14 +145,14 @@ fn a_request_of_protocol_1_identifies_its_sender() {
         agent.handle_request(from, &mut packets(PROTOCOL_1).remove(name).unwrap(), start());
         incompatible(&mut agent)
     };
-    assert_eq!(call(agent(None), "plain-exchange", sender), [(sender, Mismatch::Older)]);
+    assert_eq!(call(agent(None), "plain-exchange", sender), [(sender, PeerProtocolMismatch::Older)]);
     assert_eq!(call(agent(None), "plain-exchange", peer(9).addr()), [], "sent from another host");
     assert_eq!(call(agent(Some(encryption())), "plain-exchange", sender), [], "sent without the key");
     assert_eq!(call(agent(Some(encryption())), "sealed-exchange", sender), [], "replayed");
 }
 
 #[test]
-fn a_caller_that_is_not_a_seed_is_forgotten_after_a_minute() {
+fn incompatible_non_seed_caller_is_forgotten_after_a_minute() {
     let (mut agent, now) = (agent(None), start());
     let mut request = packets(PROTOCOL_1).remove("plain-exchange").unwrap();
     agent.handle_request(SENDER.parse().unwrap(), &mut request, now);
@@ -162,16 +165,16 @@ fn a_caller_that_is_not_a_seed_is_forgotten_after_a_minute() {
 }
 
 #[test]
-fn the_response_of_protocol_1_to_the_probe_is_recognised() {
+fn recognises_protocol_1_response_to_probe() {
     let (mut agent, seed, now) = (agent(None), peer(2).addr(), start());
     agent.set_seeds([seed], now);
     let exchange = agent.poll_dial().unwrap().exchange;
-    agent.handle_reply(exchange, Err(NoAnswer::Closed), now);
+    agent.handle_reply(exchange, Err(DialError::Closed), now);
     let probe = agent.poll_dial().unwrap();
     assert_eq!(probe.frame, wire::seal(&cluster(), Kind::Request, PROBE));
     let mut reply = packets(PROTOCOL_1).remove("plain-probe-reply").unwrap();
     agent.handle_reply(probe.exchange, Ok(&mut reply), now);
-    assert_eq!(incompatible(&mut agent), [(seed, Mismatch::Older)]);
+    assert_eq!(incompatible(&mut agent), [(seed, PeerProtocolMismatch::Older)]);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 use crate::wire::{Key, KeyChange, KeyId, KeyState};
 
 /// Maximum length in bytes of the keyring error that a member reports.
-const MAX_TROUBLE: usize = 1_024;
+const MAX_ERROR_LEN: usize = 1_024;
 
 /// A request to list or change a member's gossip encryption keys.
 #[derive(Debug, Encode, Decode)]
@@ -33,10 +33,10 @@ impl KeyRequest {
     }
 
     /// Parses the request. Returns `None` if the key or key id has the wrong length.
-    pub(super) fn read(&self) -> Option<Asked> {
+    pub(super) fn read(&self) -> Option<KeyringOperation> {
         let id = |bytes: &ByteVec| bytes.as_slice().try_into().ok().map(KeyId::from_bytes);
         let change = match self {
-            Self::List => return Some(Asked::State),
+            Self::List => return Some(KeyringOperation::State),
             Self::Install(bytes) => {
                 let bytes: [u8; Key::LEN] = bytes.as_slice().try_into().ok()?;
                 KeyChange::Install(Key::new(Zeroizing::new(bytes)))
@@ -44,7 +44,7 @@ impl KeyRequest {
             Self::Use(bytes) => KeyChange::Use(id(bytes)?),
             Self::Remove(bytes) => KeyChange::Remove(id(bytes)?),
         };
-        Some(Asked::Change(change))
+        Some(KeyringOperation::Change(change))
     }
 }
 
@@ -55,12 +55,12 @@ pub(super) struct KeyReply {
     #[n(0)]
     keys: ByteVec,
     #[n(1)]
-    trouble: Option<String>,
+    error: Option<String>,
 }
 
 /// A parsed keyring request.
 #[derive(Debug)]
-pub(super) enum Asked {
+pub(super) enum KeyringOperation {
     /// Report the keyring's state.
     State,
     /// Apply this change and report the keyring's state.
@@ -71,16 +71,16 @@ impl KeyReply {
     /// Builds the response from a keyring's state.
     pub(super) fn new(state: &KeyState) -> Self {
         let keys: Vec<u8> = state.keys.iter().flat_map(|id| id.to_bytes()).collect();
-        Self { keys: keys.into(), trouble: state.trouble.clone() }
+        Self { keys: keys.into(), error: state.trouble.clone() }
     }
 
     /// Parses the response, truncating an overlong error message.
     pub(super) fn read(self) -> KeyState {
         let keys = self.keys.as_chunks().0.iter().map(|id| KeyId::from_bytes(*id)).collect();
-        let mut trouble = self.trouble;
-        if let Some(text) = &mut trouble {
-            text.truncate(text.floor_char_boundary(MAX_TROUBLE));
+        let mut problem = self.error;
+        if let Some(text) = &mut problem {
+            text.truncate(text.floor_char_boundary(MAX_ERROR_LEN));
         }
-        KeyState { keys, trouble }
+        KeyState { keys, trouble: problem }
     }
 }

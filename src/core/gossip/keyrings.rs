@@ -6,80 +6,84 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use super::{
-    action::{Action, Purpose, Question},
-    facts::Facts,
+    action::{Action, DialPurpose, OutboundRequest},
+    facts::GossipContext,
     frame,
-    key_frames::{Asked, KeyReply, KeyRequest},
+    key_frames::{KeyReply, KeyRequest, KeyringOperation},
     output::{Event, KeysId},
     peer::Peer,
     state::{Reply, Request},
 };
 use crate::{
     node::NodeId,
-    wire::{KeyChange, KeyState, Keyring, Kind, MemberKeys, Opened, WireError},
+    wire::{KeyChange, KeyState, Keyring, Kind, MemberKeys, OpenedPacket, WireError},
 };
 
 /// Pending keyring requests, and this node's last keyring error.
 #[derive(Debug, Default)]
-pub(super) struct Keyrings {
-    questions: BTreeMap<KeysId, KeysQuestion>,
-    next_question: u64,
+pub(super) struct KeyringRpc {
+    pending: BTreeMap<KeysId, PendingKeyRequest>,
+    next_id: u64,
     /// The error that prevented the last keyring update. It is reported to every member that asks.
-    trouble: Option<String>,
+    error: Option<String>,
 }
 
 /// A keyring request to all members, with the responses received so far.
 #[derive(Debug)]
-struct KeysQuestion {
+struct PendingKeyRequest {
     outstanding: usize,
-    answers: Vec<MemberKeys>,
+    responses: Vec<MemberKeys>,
 }
 
-impl Keyrings {
+impl KeyringRpc {
     /// Clears the keyring error after a successful update.
-    pub(super) fn clear_trouble(&mut self) {
-        self.trouble = None;
+    pub(super) fn clear_error(&mut self) {
+        self.error = None;
     }
 
     /// Records why the keyring could not be updated.
-    pub(super) fn set_trouble(&mut self, trouble: String) {
-        self.trouble = Some(trouble);
+    pub(super) fn set_error(&mut self, problem: String) {
+        self.error = Some(problem);
     }
 
     /// Returns the key ids in `keyring` together with this node's last keyring error.
     pub(super) fn state(&self, keyring: &Keyring) -> KeyState {
-        KeyState { keys: keyring.ids().collect(), trouble: self.trouble.clone() }
+        KeyState { keys: keyring.ids().collect(), trouble: self.error.clone() }
     }
 
     /// Queries the keyring of every member that has not left and, if `change` is given, asks them and this node to
     /// apply it.
-    pub(super) fn ask(
+    pub(super) fn request_all(
         &mut self,
         change: Option<KeyChange>,
         own: &Keyring,
-        facts: &Facts<'_>,
+        context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) -> KeysId {
-        let id = KeysId(self.next_question);
-        self.next_question += 1;
-        let members = facts.engine.states().map(|member| member.peer);
-        let members: Vec<_> = members.filter(|peer| !facts.roster.has_left(peer)).collect();
-        self.questions.insert(id, KeysQuestion { outstanding: members.len(), answers: Vec::new() });
+        let id = KeysId(self.next_id);
+        self.next_id += 1;
+        let members = context.swim.states().map(|member| member.peer);
+        let members: Vec<_> = members.filter(|peer| !context.members.has_left(peer)).collect();
+        self.pending.insert(id, PendingKeyRequest { outstanding: members.len(), responses: Vec::new() });
         for peer in members {
-            let question = Question::Ready(Request::Keys(KeyRequest::new(change.as_ref())));
-            out.push(Action::Ask { to: peer.addr(), question, purpose: Purpose::Keys(id, peer.id) });
+            let request = OutboundRequest::Ready(Request::Keys(KeyRequest::new(change.as_ref())));
+            out.push(Action::Dial {
+                to: peer.addr(),
+                question: request,
+                purpose: DialPurpose::Keys(id, peer.id),
+            });
         }
         if let Some(change) = change {
             self.change(change, out);
         }
-        self.finish(id, Some(own), &facts.me(), out);
+        self.finish(id, Some(own), &context.me(), out);
         id
     }
 
     /// Emits the event that makes the agent apply a key change, and clears any earlier error, which is unrelated to
     /// this change.
     fn change(&mut self, change: KeyChange, out: &mut Vec<Action>) {
-        self.trouble = None;
+        self.error = None;
         out.push(Action::Emit(Event::ChangeKeys(change)));
     }
 
@@ -91,8 +95,8 @@ impl Keyrings {
         out: &mut Vec<Action>,
     ) -> Option<KeyReply> {
         match request.read()? {
-            Asked::State => {}
-            Asked::Change(change) => self.change(change, out),
+            KeyringOperation::State => {}
+            KeyringOperation::Change(change) => self.change(change, out),
         }
         Some(KeyReply::new(&self.state(own)))
     }
@@ -106,16 +110,16 @@ impl Keyrings {
         me: &Peer,
         out: &mut Vec<Action>,
     ) {
-        if let Some(question) = self.questions.get_mut(&id) {
-            question.outstanding -= 1;
-            question.answers.push(answer);
+        if let Some(request) = self.pending.get_mut(&id) {
+            request.outstanding -= 1;
+            request.responses.push(answer);
         }
         self.finish(id, own, me, out);
     }
 
     fn finish(&mut self, id: KeysId, own: Option<&Keyring>, me: &Peer, out: &mut Vec<Action>) {
-        if self.questions.get(&id).is_some_and(|question| question.outstanding == 0)
-            && let Some(KeysQuestion { mut answers, .. }) = self.questions.remove(&id)
+        if self.pending.get(&id).is_some_and(|request| request.outstanding == 0)
+            && let Some(PendingKeyRequest { responses: mut answers, .. }) = self.pending.remove(&id)
         {
             if let Some(own) = own {
                 answers.push(MemberKeys { id: me.id, addr: me.addr(), state: Ok(self.state(own)) });
@@ -126,23 +130,24 @@ impl Keyrings {
 }
 
 /// Decodes a member's response to a keyring request.
-pub(super) fn read_answer(id: NodeId, addr: SocketAddr, answer: Result<Opened<'_>, String>) -> MemberKeys {
+pub(super) fn decode_response(
+    id: NodeId,
+    addr: SocketAddr,
+    answer: Result<OpenedPacket<'_>, String>,
+) -> MemberKeys {
     MemberKeys { id, addr, state: answer.and_then(|opened| read_state(&opened)) }
 }
 
-fn read_state(opened: &Opened<'_>) -> Result<KeyState, String> {
+fn read_state(opened: &OpenedPacket<'_>) -> Result<KeyState, String> {
     if opened.kind != Kind::Reply {
         return Err(WireError::Foreign.to_string());
     }
     match frame::read(&opened.payload).map_err(|error| error.to_string())? {
         Reply::Keys(keys) => Ok(keys.read()),
-        Reply::Silent => Err(super::state::SILENT.to_owned()),
-        Reply::State(_)
-        | Reply::Same
-        | Reply::Taken
-        | Reply::Swim(_)
-        | Reply::Differ(_)
-        | Reply::Proof(_) => Err(WireError::Foreign.to_string()),
+        Reply::Declined => Err(super::state::DECLINED_ERROR.to_owned()),
+        Reply::State(_) | Reply::Same | Reply::Ack | Reply::Swim(_) | Reply::Differ(_) | Reply::Proof(_) => {
+            Err(WireError::Foreign.to_string())
+        }
     }
 }
 
@@ -150,7 +155,7 @@ fn read_state(opened: &Opened<'_>) -> Result<KeyState, String> {
 mod tests {
     use super::*;
     use crate::{
-        gossip::fixture::{View, goodbye, peer},
+        gossip::fixture::{ClusterFixture, peer, signed_leave},
         wire::Key,
     };
 
@@ -166,26 +171,26 @@ mod tests {
     }
 
     #[test]
-    fn a_question_goes_to_each_member_that_has_not_left_and_is_answered_by_all_and_this_node() {
-        let mut view = View::of([2, 3]);
-        view.roster.note_left(goodbye(3));
-        let (mut keyrings, own, mut out) = (Keyrings::default(), keyring(), vec![]);
+    fn keyring_request_skips_left_members_and_includes_this_node() {
+        let mut view = ClusterFixture::of([2, 3]);
+        view.members.record_leave(signed_leave(3));
+        let (mut keyrings, own, mut out) = (KeyringRpc::default(), keyring(), vec![]);
         let change = KeyChange::Use(own.sending().id());
-        let id = keyrings.ask(Some(change), &own, &view.facts(), &mut out);
-        let [Action::Ask { to, purpose, .. }, Action::Emit(Event::ChangeKeys(_))] = &out[..] else {
+        let id = keyrings.request_all(Some(change), &own, &view.context(), &mut out);
+        let [Action::Dial { to, purpose, .. }, Action::Emit(Event::ChangeKeys(_))] = &out[..] else {
             panic!("{out:?}")
         };
-        assert_eq!((*to, *purpose), (peer(2).addr(), Purpose::Keys(id, peer(2).id)));
+        assert_eq!((*to, *purpose), (peer(2).addr(), DialPurpose::Keys(id, peer(2).id)));
         let mut out = vec![];
-        let answer = read_answer(peer(2).id, peer(2).addr(), Err("unreachable".to_owned()));
+        let answer = decode_response(peer(2).id, peer(2).addr(), Err("unreachable".to_owned()));
         keyrings.end(id, answer, Some(&own), &peer(1), &mut out);
         assert_eq!(answered(&out), Some(2));
     }
 
     #[test]
-    fn a_trouble_is_told_until_the_next_change() {
-        let (mut keyrings, own) = (Keyrings::default(), keyring());
-        keyrings.set_trouble("read-only".to_owned());
+    fn keyring_error_is_reported_until_next_change() {
+        let (mut keyrings, own) = (KeyringRpc::default(), keyring());
+        keyrings.set_error("read-only".to_owned());
         assert_eq!(keyrings.state(&own).trouble.as_deref(), Some("read-only"));
         let mut out = vec![];
         let change = KeyRequest::new(Some(&KeyChange::Remove(own.sending().id())));

@@ -10,27 +10,28 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    action::Purpose,
-    dials::{CONNECT_WITHIN, DialUse, Dials, Waiting},
-    echoes::Echoes,
+    action::DialPurpose,
+    dials::{CONNECT_TIMEOUT, DialQueue, DialStats, QueuedDial},
+    echoes::AddressValidator,
     frame,
-    output::{Dial, ExchangeId, NoAnswer, Transmit},
+    output::{Dial, DialError, ExchangeId, Transmit},
     protocol,
-    retry::{Again, Unanswered},
+    retry::{AttemptOutcome, RequestRetries},
     state::Reply,
-    streams::{Asked, Ended},
+    streams::{FinishedDial, InboundRequest},
     swim::codec::shorten,
 };
 use crate::{
-    bootstrap::protocols::Mismatch,
+    bootstrap::protocols::PeerProtocolMismatch,
     counters::Counters,
     wire::{
-        Admitted, Freshness, Keyring, Kind, MAX_DATAGRAM, Opened, Origin, PacketId, Stranger, Wire, WireError,
+        ForeignSender, Freshness, Keyring, Kind, MAX_DATAGRAM, OpenedPacket, PacketId, PacketOrigin,
+        ReplayCheck, Wire, WireError,
     },
 };
 
 /// Minimum interval between log warnings about packets that cannot be decrypted.
-const TOLD_EVERY: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Error message used when encryption is on and the peer closes the connection without responding.
 const WRONG_KEY: &str = "wrong key, or no chronik-agent there: it closed the connection without an answer, as an agent \
                          does that has no key in common with this one; compare `chronik-agent info` on both";
@@ -40,40 +41,40 @@ const WRONG_KEY: &str = "wrong key, or no chronik-agent there: it closed the con
 pub(super) struct Link {
     wire: Wire,
     /// Outbound requests that are queued or in flight.
-    exchanges: BTreeMap<ExchangeId, Exchange>,
+    exchanges: BTreeMap<ExchangeId, PendingExchange>,
     next_exchange: u64,
     /// Datagrams to send.
     transmits: VecDeque<Transmit>,
     /// The dial queue, which limits concurrent outbound connections.
-    dials: Dials,
+    dials: DialQueue,
     /// Datagrams collected while answering a SWIM message received over TCP, to be returned on the same connection.
-    answering: Option<Answering>,
+    tcp_reply: Option<TcpReplyBuffer>,
     /// Address validation state. Without encryption, traffic to an address is limited until it is validated.
-    echoes: Echoes,
+    validator: AddressValidator,
     /// The most recent sender that shares no encryption key with this node.
-    stranger: Option<Stranger>,
+    foreign_sender: Option<ForeignSender>,
     /// Time of the last log warning about a packet that could not be decrypted.
-    told: Option<Instant>,
+    last_warning: Option<Instant>,
     counters: Counters,
 }
 
 /// An outbound request that is queued or in flight.
 #[derive(Debug)]
-struct Exchange {
+struct PendingExchange {
     to: SocketAddr,
-    purpose: Purpose,
+    purpose: DialPurpose,
     /// Packet id of the request. With encryption, the response is bound to it.
-    stamp: Option<PacketId>,
+    packet_id: Option<PacketId>,
     /// The retries to make if this attempt gets no response.
-    again: Option<Again>,
+    retries: Option<RequestRetries>,
     /// The request to send, kept until the connection is opened.
-    content: Option<Content>,
+    content: Option<DialContent>,
 }
 
 /// The request of a queued dial. The full state is encoded only when the connection opens, so the queue never holds
 /// copies of it.
 #[derive(Debug)]
-pub(super) enum Content {
+pub(super) enum DialContent {
     /// This node's full state.
     State,
     /// The digest of this node's state.
@@ -81,12 +82,12 @@ pub(super) enum Content {
     /// An already encoded request.
     Payload(Vec<u8>),
     /// A retry of an earlier request.
-    Again(Again),
+    Retry(RequestRetries),
 }
 
 /// Datagrams for one peer, collected for a TCP response.
 #[derive(Debug)]
-struct Answering {
+struct TcpReplyBuffer {
     to: SocketAddr,
     datagrams: Vec<Bytes>,
 }
@@ -94,24 +95,24 @@ struct Answering {
 /// A datagram that has been decoded and, with encryption, authenticated.
 #[derive(Debug)]
 pub(super) struct Datagram<'a> {
-    pub(super) opened: Opened<'a>,
+    pub(super) opened: OpenedPacket<'a>,
     pub(super) freshness: Freshness,
 }
 
 impl Link {
     /// Creates the link. `secret` must be random; address validation cookies are derived from it.
     pub(super) fn new(wire: Wire, secret: u64) -> Self {
-        let echoes = Echoes::new(secret, wire.plain_envelope());
+        let echoes = AddressValidator::new(secret, wire.plain_overhead());
         Self {
             wire,
-            echoes,
+            validator: echoes,
             exchanges: BTreeMap::new(),
             next_exchange: 0,
             transmits: VecDeque::new(),
-            dials: Dials::default(),
-            answering: None,
-            stranger: None,
-            told: None,
+            dials: DialQueue::default(),
+            tcp_reply: None,
+            foreign_sender: None,
+            last_warning: None,
             counters: Counters::default(),
         }
     }
@@ -130,40 +131,45 @@ impl Link {
         let opened = opened.inspect_err(|error| self.refuse(from, error, now)).ok()?;
         let freshness = self.wire.check_and_mark(opened.origin);
         if freshness == Freshness::Replayed {
-            self.refuse_old(from);
+            self.reject_replay(from);
             return None;
         }
         Some(Datagram { opened, freshness })
     }
 
     /// Counts a datagram that was rejected as a possible replay.
-    pub(super) fn refuse_old(&mut self, from: SocketAddr) {
+    pub(super) fn reject_replay(&mut self, from: SocketAddr) {
         self.counters.replayed += 1;
         tracing::debug!(%from, "datagram refused: it may be a replay");
     }
 
     /// Starts tracking packet numbers, for replay protection, of a sender that was unknown until now.
-    pub(super) fn admit(&mut self, origin: Option<Origin>) {
+    pub(super) fn admit(&mut self, origin: Option<PacketOrigin>) {
         self.wire.admit(origin);
     }
 
     /// Records which encryption key a peer uses.
-    pub(super) fn note_key(&mut self, from: SocketAddr, origin: Option<Origin>) {
-        self.wire.note_key(from, origin);
+    pub(super) fn record_key(&mut self, from: SocketAddr, origin: Option<PacketOrigin>) {
+        self.wire.record_key(from, origin);
     }
 
     /// Decrypts and decodes an inbound request frame. Handles freshness challenges, cluster name queries and
     /// unsupported versions itself.
-    pub(super) fn open_request(&mut self, from: SocketAddr, frame: &mut [u8], now: Instant) -> Asked {
+    pub(super) fn open_request(
+        &mut self,
+        from: SocketAddr,
+        frame: &mut [u8],
+        now: Instant,
+    ) -> InboundRequest {
         self.counters.exchanges_in += 1;
-        let opened = match self.wire.open_whole(frame, None) {
+        let opened = match self.wire.open_in_place(frame, None) {
             Ok(opened) if opened.kind == Kind::Request => opened,
-            Ok(Opened { kind: Kind::Refusal, origin: Some(query), .. }) => {
-                return Asked::Answered(Some(self.wire.seal_name(query)));
+            Ok(OpenedPacket { kind: Kind::Refusal, origin: Some(query), .. }) => {
+                return InboundRequest::Answered(Some(self.wire.seal_name(query)));
             }
             Ok(_) => {
                 self.count_refused();
-                return Asked::Answered(None);
+                return InboundRequest::Answered(None);
             }
             Err(error) => {
                 self.refuse(from, &error, now);
@@ -171,25 +177,27 @@ impl Link {
                     return self.unsupported(None);
                 }
                 let known = matches!(error, WireError::OtherCluster(_));
-                return Asked::Answered(known.then(|| self.wire.seal_reply(Kind::Refusal, &[], None)));
+                return InboundRequest::Answered(
+                    known.then(|| self.wire.seal_reply(Kind::Refusal, &[], None)),
+                );
             }
         };
-        let Admitted::New(payload) = self.wire.admit_request(&opened) else {
+        let ReplayCheck::Fresh(payload) = self.wire.admit_request(&opened) else {
             self.counters.challenged += 1;
-            return Asked::Answered(Some(self.wire.seal_reply(Kind::Challenge, &[], opened.origin)));
+            return InboundRequest::Answered(Some(self.wire.seal_reply(Kind::Challenge, &[], opened.origin)));
         };
         // Without encryption, accept an advertised address only if its IP matches the connection's source.
         let is_credible = |addr: &SocketAddr| opened.origin.is_some() || is_same_host(from, *addr);
         if let Some(addr) = protocol::older_sender(payload).filter(is_credible) {
             self.count_refused();
-            return Asked::Incompatible(addr, Mismatch::Older);
+            return InboundRequest::Incompatible(addr, PeerProtocolMismatch::Older);
         }
         match minicbor::decode(payload).inspect_err(|error| tracing::debug!(%error, "request refused")) {
             Err(error) if error.is_unknown_variant() => {
                 self.count_refused();
                 self.unsupported(opened.origin)
             }
-            request => Asked::Request(request.ok(), opened.origin),
+            request => InboundRequest::Request(request.ok(), opened.origin),
         }
     }
 
@@ -198,12 +206,12 @@ impl Link {
         matches!(error, WireError::Version(_)) && self.wire.keyring().is_none()
     }
 
-    fn unsupported(&mut self, request: Option<Origin>) -> Asked {
-        Asked::Answered(Some(self.wire.seal_reply(Kind::Reply, &protocol::unsupported(), request)))
+    fn unsupported(&mut self, request: Option<PacketOrigin>) -> InboundRequest {
+        InboundRequest::Answered(Some(self.wire.seal_reply(Kind::Reply, &protocol::unsupported(), request)))
     }
 
     /// Encodes a reply and, with encryption, encrypts it and binds it to the request identified by `origin`.
-    pub(super) fn seal_reply(&mut self, reply: &Reply, origin: Option<Origin>) -> Bytes {
+    pub(super) fn seal_reply(&mut self, reply: &Reply, origin: Option<PacketOrigin>) -> Bytes {
         self.wire.seal_reply(Kind::Reply, &frame::write(reply), origin)
     }
 
@@ -212,35 +220,38 @@ impl Link {
     pub(super) fn end<'a>(
         &mut self,
         exchange: ExchangeId,
-        reply: Result<&'a mut [u8], NoAnswer>,
+        reply: Result<&'a mut [u8], DialError>,
         now: Instant,
-    ) -> Option<Ended<'a>> {
-        let Exchange { to, purpose, stamp, again, .. } = self.exchanges.remove(&exchange)?;
+    ) -> Option<FinishedDial<'a>> {
+        let PendingExchange { to, purpose, packet_id: stamp, retries: again, .. } =
+            self.exchanges.remove(&exchange)?;
         self.dials.end(exchange);
         let failure = reply.as_ref().err().cloned();
         let reply = reply.map(|frame| self.open_reply(to, stamp, frame, now));
         let is_other_cluster = matches!(reply, Ok(Err(WireError::OtherCluster(_))));
         let mismatch = match &reply {
-            Ok(Ok(opened)) => protocol::mismatch(opened, again.as_ref().is_some_and(Again::is_probe)),
-            Ok(Err(error)) => self.is_later_envelope(error).then_some(Mismatch::Newer),
+            Ok(Ok(opened)) => {
+                protocol::mismatch(opened, again.as_ref().is_some_and(RequestRetries::is_probe))
+            }
+            Ok(Err(error)) => self.is_later_envelope(error).then_some(PeerProtocolMismatch::Newer),
             Err(_) => None,
         };
         let answer = match reply {
             _ if let Some(it) = mismatch => Err(format!("incompatible agent ({it}): {}", it.remedy())),
             Ok(opened) => opened.map_err(|error| error.to_string()),
-            Err(NoAnswer::Closed) if self.wire.keyring().is_some() => Err(WRONG_KEY.to_owned()),
+            Err(DialError::Closed) if self.wire.keyring().is_some() => Err(WRONG_KEY.to_owned()),
             Err(error) => Err(error.to_string()),
         };
         let unanswered = match &answer {
-            Ok(opened) if opened.kind == Kind::Challenge => Unanswered::Challenged,
-            _ if failure == Some(NoAnswer::Closed) => Unanswered::Closed,
-            Ok(_) | Err(_) => Unanswered::Otherwise,
+            Ok(opened) if opened.kind == Kind::Challenge => AttemptOutcome::Challenged,
+            _ if failure == Some(DialError::Closed) => AttemptOutcome::Closed,
+            Ok(_) | Err(_) => AttemptOutcome::Final,
         };
         if let Some(next) = again.and_then(|again| again.next(unanswered)) {
-            self.ask_again(to, purpose, next);
+            self.queue_retry(to, purpose, next);
             return None;
         }
-        Some(Ended { to, purpose, answer, failure, is_other_cluster, mismatch })
+        Some(FinishedDial { to, purpose, response: answer, failure, is_other_cluster, mismatch })
     }
 
     /// Decodes and decrypts a response. A valid response is newer than its request, so it also validates the peer's
@@ -251,16 +262,16 @@ impl Link {
         request: Option<PacketId>,
         frame: &'a mut [u8],
         now: Instant,
-    ) -> Result<Opened<'a>, WireError> {
+    ) -> Result<OpenedPacket<'a>, WireError> {
         let opened = self.wire.open_reply(frame, request).inspect_err(|error| self.refuse(to, error, now))?;
-        self.wire.note_answer(to, opened.origin);
-        self.echoes.note_there(to);
+        self.wire.record_response(to, opened.origin);
+        self.validator.mark_validated(to);
         Ok(opened)
     }
 
     /// Decodes a SWIM datagram embedded in a response. It needs no replay check, because the response is known to be
     /// fresh.
-    pub(super) fn open_enclosed<'a>(&self, datagram: &'a [u8]) -> Option<Opened<'a>> {
+    pub(super) fn open_embedded<'a>(&self, datagram: &'a [u8]) -> Option<OpenedPacket<'a>> {
         self.wire.open(datagram).ok().filter(|opened| opened.kind == Kind::Swim)
     }
 
@@ -268,51 +279,51 @@ impl Link {
     pub(super) fn send_swim(&mut self, to: SocketAddr, message: &[u8]) {
         // A TCP response goes to the host that opened the connection, and with encryption only members can send, so
         // neither needs limits.
-        if self.is_free(to) && (self.goes_back(to) || !self.echoes.owes(to)) {
+        if self.is_unlimited(to) && (self.is_replying_over_tcp(to) || !self.validator.has_pending_echo(to)) {
             self.send(to, Kind::Swim, &shorten(message));
-        } else if let Some(fitted) = self.echoes.fit(to, message) {
+        } else if let Some(fitted) = self.validator.limit(to, message) {
             self.send(to, Kind::Swim, &shorten(&fitted));
         }
     }
 
     /// Returns true if messages to `to` are currently being collected for a TCP response.
-    fn goes_back(&self, to: SocketAddr) -> bool {
-        self.answering.as_ref().is_some_and(|answering| answering.to == to)
+    fn is_replying_over_tcp(&self, to: SocketAddr) -> bool {
+        self.tcp_reply.as_ref().is_some_and(|answering| answering.to == to)
     }
 
     /// Returns true if messages to `to` are exempt from amplification limits.
-    pub(super) fn is_free(&self, to: SocketAddr) -> bool {
-        self.goes_back(to) || self.wire.keyring().is_some() || self.echoes.is_there(to)
+    pub(super) fn is_unlimited(&self, to: SocketAddr) -> bool {
+        self.is_replying_over_tcp(to) || self.wire.keyring().is_some() || self.validator.is_validated(to)
     }
 
     /// Marks a peer's advertised address `addr` as validated if the peer has connected over TCP from the same IP.
-    pub(super) fn note_stream(&mut self, from: SocketAddr, addr: SocketAddr) {
+    pub(super) fn validate_by_connection(&mut self, from: SocketAddr, addr: SocketAddr) {
         if is_same_host(from, addr) {
-            self.echoes.note_there(addr);
+            self.validator.mark_validated(addr);
         }
     }
 
     /// Returns the number of messages truncated or suppressed by amplification limits.
     pub(super) fn withheld(&self) -> u64 {
-        self.echoes.withheld()
+        self.validator.withheld()
     }
 
     /// Returns statistics about outbound connections.
-    pub(super) fn dial_use(&self) -> DialUse {
-        self.dials.use_now()
+    pub(super) fn dial_stats(&self) -> DialStats {
+        self.dials.stats()
     }
 
     /// Sends a SWIM message as unsolicited, outside the reply budget, even if a datagram triggered it. Used to notify a
     /// suspect and for rare replies.
-    pub(super) fn send_own(&mut self, to: SocketAddr, message: &[u8]) {
-        let answering = self.echoes.pause();
+    pub(super) fn send_unsolicited(&mut self, to: SocketAddr, message: &[u8]) {
+        let answering = self.validator.pause();
         self.send_swim(to, message);
-        self.echoes.resume(answering);
+        self.validator.resume(answering);
     }
 
     /// Returns the address validation state.
-    pub(super) fn echoes(&mut self) -> &mut Echoes {
-        &mut self.echoes
+    pub(super) fn validator(&mut self) -> &mut AddressValidator {
+        &mut self.validator
     }
 
     /// Wraps a payload in a datagram and queues it, or adds it to the TCP response being built for `to`.
@@ -320,96 +331,105 @@ impl Link {
         let payload = self.wire.seal(to, kind, payload);
         self.counters.datagrams_out += 1;
         self.counters.bytes_out += payload.len() as u64;
-        match &mut self.answering {
+        match &mut self.tcp_reply {
             Some(answering) if answering.to == to => answering.datagrams.push(payload),
             Some(_) | None => self.transmits.push_back(Transmit { to, payload }),
         }
     }
 
     /// Starts collecting datagrams for `to`, to be returned over the TCP connection that it opened.
-    pub(super) fn begin_answer(&mut self, to: SocketAddr) {
-        self.answering = Some(Answering { to, datagrams: Vec::new() });
+    pub(super) fn begin_tcp_reply(&mut self, to: SocketAddr) {
+        self.tcp_reply = Some(TcpReplyBuffer { to, datagrams: Vec::new() });
     }
 
     /// Stops collecting datagrams for a TCP response and returns them. Later ones are sent over UDP again.
-    pub(super) fn end_answer(&mut self) -> Vec<Bytes> {
-        self.answering.take().map(|answering| answering.datagrams).unwrap_or_default()
+    pub(super) fn end_tcp_reply(&mut self) -> Vec<Bytes> {
+        self.tcp_reply.take().map(|answering| answering.datagrams).unwrap_or_default()
     }
 
     /// Queues an outbound request.
-    pub(super) fn ask(&mut self, to: SocketAddr, purpose: Purpose, content: Content) {
-        let exchange = self.enter(to, purpose, content);
-        self.dials.push(Waiting { exchange, to, purpose });
+    pub(super) fn queue_request(&mut self, to: SocketAddr, purpose: DialPurpose, content: DialContent) {
+        let exchange = self.register_exchange(to, purpose, content);
+        self.dials.push(QueuedDial { exchange, to, purpose });
     }
 
-    fn ask_again(&mut self, to: SocketAddr, purpose: Purpose, request: Again) {
-        let exchange = self.enter(to, purpose, Content::Again(request));
-        self.dials.push_first(Waiting { exchange, to, purpose });
+    fn queue_retry(&mut self, to: SocketAddr, purpose: DialPurpose, request: RequestRetries) {
+        let exchange = self.register_exchange(to, purpose, DialContent::Retry(request));
+        self.dials.push_first(QueuedDial { exchange, to, purpose });
     }
 
-    fn enter(&mut self, to: SocketAddr, purpose: Purpose, content: Content) -> ExchangeId {
+    fn register_exchange(
+        &mut self,
+        to: SocketAddr,
+        purpose: DialPurpose,
+        content: DialContent,
+    ) -> ExchangeId {
         let exchange = ExchangeId(self.next_exchange);
         self.next_exchange += 1;
-        let entered = Exchange { to, purpose, stamp: None, again: None, content: Some(content) };
+        let entered = PendingExchange { to, purpose, packet_id: None, retries: None, content: Some(content) };
         self.exchanges.insert(exchange, entered);
         exchange
     }
 
     /// Returns the next queued dial that may start, and its request.
-    pub(super) fn next_dial(&mut self) -> Option<(Waiting, Content)> {
+    pub(super) fn next_dial(&mut self) -> Option<(QueuedDial, DialContent)> {
         let waiting = self.dials.next()?;
         let content = self.exchanges.get_mut(&waiting.exchange)?.content.take()?;
         Some((waiting, content))
     }
 
     /// Builds the dial for a request's first attempt, and plans its retries.
-    pub(super) fn open_stream(&mut self, waiting: &Waiting, payload: Vec<u8>) -> Dial {
+    pub(super) fn open_stream(&mut self, waiting: &QueuedDial, payload: Vec<u8>) -> Dial {
         let mut untried = self.wire.keys_for(waiting.to);
         match untried.pop() {
-            Some(key) => self.open_again(waiting, Again::new(payload, key, &untried, waiting.purpose)),
+            Some(key) => {
+                self.open_retry(waiting, RequestRetries::new(payload, key, &untried, waiting.purpose))
+            }
             None => {
                 let (frame, stamp) = self.wire.seal_request(waiting.to, None, &payload);
-                self.note_opened(waiting, frame, stamp, Again::plain(waiting.purpose))
+                self.build_dial(waiting, frame, stamp, RequestRetries::plain(waiting.purpose))
             }
         }
     }
 
     /// Builds the dial for the current attempt of a retryable request.
-    pub(super) fn open_again(&mut self, waiting: &Waiting, again: Again) -> Dial {
+    pub(super) fn open_retry(&mut self, waiting: &QueuedDial, again: RequestRetries) -> Dial {
         let (frame, stamp) = again.seal(&mut self.wire, waiting.to);
-        self.note_opened(waiting, frame, stamp, Some(again))
+        self.build_dial(waiting, frame, stamp, Some(again))
     }
 
-    fn note_opened(
+    fn build_dial(
         &mut self,
-        waiting: &Waiting,
+        waiting: &QueuedDial,
         frame: Bytes,
         stamp: Option<PacketId>,
-        again: Option<Again>,
+        again: Option<RequestRetries>,
     ) -> Dial {
-        let Waiting { exchange, to, .. } = *waiting;
+        let QueuedDial { exchange, to, .. } = *waiting;
         self.counters.exchanges_out += 1;
-        let kept = again.as_ref().map_or(0, Again::kept_bytes);
-        self.dials.note_frame(exchange, frame.len() + kept);
+        let kept = again.as_ref().map_or(0, RequestRetries::kept_bytes);
+        self.dials.set_frame_bytes(exchange, frame.len() + kept);
         if let Some(opened) = self.exchanges.get_mut(&exchange) {
-            (opened.stamp, opened.again) = (stamp, again);
+            (opened.packet_id, opened.retries) = (stamp, again);
         }
-        Dial { exchange, to, frame, stamp, connect_within: CONNECT_WITHIN }
+        Dial { exchange, to, frame, stamp, connect_within: CONNECT_TIMEOUT }
     }
 
     /// Returns the dial queue.
-    pub(super) fn dials(&mut self) -> &mut Dials {
+    pub(super) fn dials(&mut self) -> &mut DialQueue {
         &mut self.dials
     }
 
     /// Returns true if a request to `to` with this purpose is queued or in flight.
-    pub(super) fn is_asking(&self, to: SocketAddr, purpose: Purpose) -> bool {
+    pub(super) fn is_pending(&self, to: SocketAddr, purpose: DialPurpose) -> bool {
         self.exchanges.values().any(|exchange| exchange.to == to && exchange.purpose == purpose)
     }
 
     /// Returns true if an anti-entropy sync with any node is in progress.
-    pub(super) fn is_comparing(&self) -> bool {
-        let comparing = |exchange: &Exchange| matches!(exchange.purpose, Purpose::Compare | Purpose::Trade);
+    pub(super) fn is_syncing(&self) -> bool {
+        let comparing = |exchange: &PendingExchange| {
+            matches!(exchange.purpose, DialPurpose::SyncDigest | DialPurpose::SyncEntries)
+        };
         self.exchanges.values().any(comparing)
     }
 
@@ -437,7 +457,7 @@ impl Link {
         if is_unread {
             self.counters.undecryptable += 1;
         }
-        if is_unread && self.note_stranger(from, error, now) {
+        if is_unread && self.record_foreign_sender(from, error, now) {
             tracing::warn!(%from, %error, "packet refused (logged at most once a minute)");
         } else {
             tracing::debug!(%from, %error, "packet refused");
@@ -445,18 +465,18 @@ impl Link {
     }
 
     /// Records a sender that shares no encryption key with this node. Returns true if a log warning is due.
-    fn note_stranger(&mut self, from: SocketAddr, why: &WireError, now: Instant) -> bool {
-        self.stranger = Some(Stranger { from, why: why.clone(), at: now });
-        let is_due = self.told.is_none_or(|at| now.saturating_duration_since(at) >= TOLD_EVERY);
+    fn record_foreign_sender(&mut self, from: SocketAddr, why: &WireError, now: Instant) -> bool {
+        self.foreign_sender = Some(ForeignSender { from, why: why.clone(), at: now });
+        let is_due = self.last_warning.is_none_or(|at| now.saturating_duration_since(at) >= WARNING_INTERVAL);
         if is_due {
-            self.told = Some(now);
+            self.last_warning = Some(now);
         }
         is_due
     }
 
     /// Returns the most recent sender that shares no encryption key with this node.
-    pub(super) fn stranger(&self) -> Option<&Stranger> {
-        self.stranger.as_ref()
+    pub(super) fn foreign_sender(&self) -> Option<&ForeignSender> {
+        self.foreign_sender.as_ref()
     }
 
     /// Replaces the gossip encryption keys. Has no effect if this node was started without encryption.
@@ -504,9 +524,9 @@ mod tests {
     fn poll_dial(link: &mut Link) -> Option<Dial> {
         let (waiting, content) = link.next_dial()?;
         Some(match content {
-            Content::Payload(payload) => link.open_stream(&waiting, payload),
-            Content::Again(again) => link.open_again(&waiting, again),
-            Content::State | Content::Digest => panic!("{waiting:?}"),
+            DialContent::Payload(payload) => link.open_stream(&waiting, payload),
+            DialContent::Retry(again) => link.open_retry(&waiting, again),
+            DialContent::State | DialContent::Digest => panic!("{waiting:?}"),
         })
     }
 
@@ -520,13 +540,13 @@ mod tests {
     }
 
     #[test]
-    fn datagrams_for_the_asker_go_back_over_its_stream_while_it_is_answered() {
+    fn datagrams_for_tcp_requester_return_over_its_connection() {
         let mut link = link_with(None);
         let (asker, other) = (peer(2).addr(), peer(3).addr());
-        link.begin_answer(asker);
+        link.begin_tcp_reply(asker);
         link.send(asker, Kind::Goodbye, b"a");
         link.send(other, Kind::Goodbye, b"b");
-        assert_eq!(link.end_answer().len(), 1);
+        assert_eq!(link.end_tcp_reply().len(), 1);
         link.send(asker, Kind::Goodbye, b"c");
         let sent: Vec<_> = std::iter::from_fn(|| link.poll_transmit()).map(|transmit| transmit.to).collect();
         assert_eq!(sent, [other, asker]);
@@ -534,29 +554,40 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_asked_again_under_the_next_key_and_ends_when_there_is_none() {
+    fn request_is_retried_with_each_key_then_fails() {
         let mut link = link_with(Some(&[1, 2]));
         let (to, now) = (peer(2).addr(), start());
-        link.ask(to, Purpose::Compare, Content::Payload(frame::write(&Request::Compare(7))));
-        assert!(link.is_asking(to, Purpose::Compare) && link.is_comparing());
+        link.queue_request(
+            to,
+            DialPurpose::SyncDigest,
+            DialContent::Payload(frame::write(&Request::SyncDigest(7))),
+        );
+        assert!(link.is_pending(to, DialPurpose::SyncDigest) && link.is_syncing());
         let first = poll_dial(&mut link).unwrap();
-        assert!(link.end(first.exchange, Err(NoAnswer::Closed), now).is_none(), "there is another key");
+        assert!(link.end(first.exchange, Err(DialError::Closed), now).is_none(), "there is another key");
         let second = poll_dial(&mut link).unwrap();
-        let ended = link.end(second.exchange, Err(NoAnswer::Closed), now).unwrap();
-        assert_eq!((ended.to, ended.purpose, ended.failure), (to, Purpose::Compare, Some(NoAnswer::Closed)));
-        assert_eq!(ended.answer.unwrap_err(), WRONG_KEY);
-        assert!(!link.is_comparing() && poll_dial(&mut link).is_none());
-        link.ask(to, Purpose::Compare, Content::Payload(frame::write(&Request::Compare(7))));
+        let ended = link.end(second.exchange, Err(DialError::Closed), now).unwrap();
+        assert_eq!(
+            (ended.to, ended.purpose, ended.failure),
+            (to, DialPurpose::SyncDigest, Some(DialError::Closed))
+        );
+        assert_eq!(ended.response.unwrap_err(), WRONG_KEY);
+        assert!(!link.is_syncing() && poll_dial(&mut link).is_none());
+        link.queue_request(
+            to,
+            DialPurpose::SyncDigest,
+            DialContent::Payload(frame::write(&Request::SyncDigest(7))),
+        );
         let refused = poll_dial(&mut link).unwrap();
         assert!(
-            link.end(refused.exchange, Err(NoAnswer::Refused), now).unwrap().failure
-                == Some(NoAnswer::Refused),
+            link.end(refused.exchange, Err(DialError::Refused), now).unwrap().failure
+                == Some(DialError::Refused),
             "no key would help"
         );
     }
 
     #[test]
-    fn packets_of_other_clusters_and_keys_are_counted_apart_and_told_once_a_minute() {
+    fn wrong_cluster_and_key_are_counted_separately_and_logged_once_a_minute() {
         let (mut link, now) = (link_with(None), start());
         let foreign = crate::wire::seal(&"other".parse().unwrap(), Kind::Swim, b"");
         assert!(link.open_datagram(peer(2).addr(), &foreign, now).is_none());
@@ -565,8 +596,11 @@ mod tests {
         assert!(link.open_datagram(peer(3).addr(), &sealed, now).is_none());
         let Counters { datagrams_in, refused, foreign, undecryptable, .. } = link.counters();
         assert_eq!([datagrams_in, refused, foreign, undecryptable], [2, 2, 1, 1]);
-        assert_eq!(link.stranger().map(|stranger| stranger.from), Some(peer(3).addr()));
-        let mut told = |after| link.note_stranger(peer(3).addr(), &WireError::Encrypted, now + after);
-        assert_eq!([TOLD_EVERY / 2, TOLD_EVERY, TOLD_EVERY].map(&mut told), [false, true, false]);
+        assert_eq!(link.foreign_sender().map(|stranger| stranger.from), Some(peer(3).addr()));
+        let mut told = |after| link.record_foreign_sender(peer(3).addr(), &WireError::Encrypted, now + after);
+        assert_eq!(
+            [WARNING_INTERVAL / 2, WARNING_INTERVAL, WARNING_INTERVAL].map(&mut told),
+            [false, true, false]
+        );
     }
 }

@@ -6,7 +6,7 @@ use minicbor::{Decode, Encode};
 
 use crate::{
     bootstrap::{Attestation, ClusterId},
-    membership::{FoundingNews, Metadata},
+    membership::{BootstrapSummary, Metadata},
     node::{Endpoints, MAX_ENDPOINTS, MAX_TAGS, Role, Tags, check_endpoint, check_tag_value},
 };
 
@@ -18,13 +18,13 @@ pub const MAX_RUMOUR: usize = 600;
 /// application data.
 pub const MAX_METADATA: usize = 16 << 10;
 /// Longest agent version that is shown, in bytes.
-const MAX_VERSION: usize = 64;
+const MAX_VERSION_LEN: usize = 64;
 
 /// The wire format of metadata. Fields are numbered and unknown ones are skipped, so that a cluster can mix versions.
 /// Fields may be added, but numbers must never be reused.
 #[derive(Encode, Decode)]
 #[cbor(map)]
-struct Encoded {
+struct EncodedMetadata {
     #[n(0)]
     name: String,
     #[n(1)]
@@ -49,7 +49,7 @@ struct Encoded {
     #[n(10)]
     named: Option<u64>,
     #[n(11)]
-    knowledge: Option<u64>,
+    state_digest: Option<u64>,
     /// True if the node may not vote in the bootstrap protocol.
     #[n(12)]
     has_no_vote: Option<bool>,
@@ -87,7 +87,7 @@ pub(super) fn encode_with_version(
     version: Option<&str>,
 ) -> Result<Vec<u8>, MetadataTooLarge> {
     let texts = |(key, value): (String, &String)| (key, value.clone());
-    let encoded = Encoded {
+    let encoded = EncodedMetadata {
         name: metadata.name.as_str().to_owned(),
         observer: metadata.role == Role::Observer,
         expect: metadata.expect,
@@ -103,7 +103,7 @@ pub(super) fn encode_with_version(
         },
         server_up: metadata.founding.server_up,
         named: metadata.founding.named,
-        knowledge: metadata.founding.knowledge,
+        state_digest: metadata.founding.knowledge,
         has_no_vote: Some(true).filter(|_| !metadata.founding.may_vote),
         has_not_voted: Some(true).filter(|_| !metadata.founding.has_voted),
         agent_version: version.map(str::to_owned),
@@ -125,7 +125,8 @@ pub(super) fn decode_with_version(bytes: &[u8]) -> Result<(Metadata, Option<Arc<
     if bytes.len() > MAX_METADATA {
         return Err(MetadataError(format!("{} bytes", bytes.len())));
     }
-    let encoded: Encoded = super::frame::read(bytes).map_err(|error| MetadataError(error.to_string()))?;
+    let encoded: EncodedMetadata =
+        super::frame::read(bytes).map_err(|error| MetadataError(error.to_string()))?;
     let invalid = |error: crate::node::InvalidName| MetadataError(error.to_string());
     let mut metadata = Metadata {
         name: encoded.name.try_into().map_err(invalid)?,
@@ -133,7 +134,7 @@ pub(super) fn decode_with_version(bytes: &[u8]) -> Result<(Metadata, Option<Arc<
         expect: encoded.expect,
         endpoints: Endpoints::new(),
         tags: Tags::new(),
-        founding: FoundingNews {
+        founding: BootstrapSummary {
             cluster_id: encoded.cluster_id,
             config_index: encoded.config_index.unwrap_or(0),
             established: encoded.established.unwrap_or(false),
@@ -144,7 +145,7 @@ pub(super) fn decode_with_version(bytes: &[u8]) -> Result<(Metadata, Option<Arc<
             },
             server_up: encoded.server_up,
             named: encoded.named,
-            knowledge: encoded.knowledge,
+            knowledge: encoded.state_digest,
             may_vote: encoded.has_no_vote != Some(true),
             has_voted: encoded.has_not_voted != Some(true),
         },
@@ -165,7 +166,8 @@ pub(super) fn decode_with_version(bytes: &[u8]) -> Result<(Metadata, Option<Arc<
         metadata.tags.insert(key.try_into().map_err(invalid)?, value);
     }
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".+-".contains(&byte);
-    let is_version = |text: &String| (1..=MAX_VERSION).contains(&text.len()) && text.bytes().all(is_allowed);
+    let is_version =
+        |text: &String| (1..=MAX_VERSION_LEN).contains(&text.len()) && text.bytes().all(is_allowed);
     Ok((metadata, encoded.agent_version.filter(is_version).map(Arc::from)))
 }
 
@@ -180,7 +182,7 @@ mod tests {
             expect: NonZeroU16::new(3),
             endpoints: [("raft".parse().unwrap(), "10.0.0.1:5001".to_owned())].into(),
             tags: [("zone".parse().unwrap(), "a".to_owned())].into(),
-            founding: FoundingNews {
+            founding: BootstrapSummary {
                 cluster_id: Some([7; 16].into()),
                 config_index: 3,
                 established: true,
@@ -195,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_is_read_as_written_and_refused_when_cut_short() {
+    fn metadata_round_trips_and_truncated_input_is_rejected() {
         let bytes = encode(&metadata()).unwrap();
         assert_eq!(decode(&bytes), Ok(metadata()));
         for length in 0..bytes.len() {
@@ -204,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rules_for_ones_own_are_those_for_others() {
+    fn received_metadata_is_validated_like_local_metadata() {
         let with = |endpoint: &str, tag: &str| Metadata {
             endpoints: [("raft".parse().unwrap(), endpoint.to_owned())].into(),
             tags: [("zone".parse().unwrap(), tag.to_owned())].into(),
@@ -221,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_of_a_later_version_is_skipped() {
+    fn skips_unknown_fields() {
         let mut bytes = encode(&metadata()).unwrap();
         assert_eq!(bytes[0], 0xae, "a map of fourteen");
         bytes[0] = 0xaf;
@@ -230,8 +232,8 @@ mod tests {
     }
 
     #[test]
-    fn a_version_that_is_unsafe_to_display_is_ignored() {
-        let long = "1".repeat(MAX_VERSION + 1);
+    fn ignores_version_that_is_unsafe_to_display() {
+        let long = "1".repeat(MAX_VERSION_LEN + 1);
         for (version, is_kept) in [("1.2.3-rc.1+a", true), ("", false), ("1\t2", false), (&long, false)] {
             let bytes = encode_with_version(&metadata(), Some(version)).unwrap();
             assert_eq!(decode_with_version(&bytes), Ok((metadata(), is_kept.then(|| version.into()))));
@@ -239,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn too_much_of_it_says_how_much() {
+    fn oversized_metadata_error_states_the_limit() {
         let tags = [("k".parse().unwrap(), "v".repeat(MAX_METADATA))].into();
         let error = encode(&Metadata { tags, ..metadata() }).unwrap_err();
         assert!(error.to_string().contains("more than the 16384 allowed"), "{error}");

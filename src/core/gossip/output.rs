@@ -34,13 +34,13 @@ pub struct Dial {
     /// The request's packet id, if encryption is on. A large response is read only if its first bytes show that it
     /// answers this request.
     pub stamp: Option<PacketId>,
-    /// Connect timeout. If it expires, the caller reports [`NoAnswer::Unreached`].
+    /// Connect timeout. If it expires, the caller reports [`DialError::Unreached`].
     pub connect_within: Duration,
 }
 
 /// The reason why a dial got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NoAnswer {
+pub enum DialError {
     /// The connection was refused: no process listens at that address.
     #[error("connection refused: nothing listens there")]
     Refused,

@@ -14,14 +14,14 @@ use crate::node::NodeId;
 
 /// A decoded SWIM message that borrows its original bytes.
 #[derive(Debug)]
-pub(super) struct Packet<'a> {
+pub(super) struct SwimPacket<'a> {
     pub(super) header: SwimHeader,
     /// The encoded header.
     head: &'a [u8],
     /// The bytes after the header.
     body: &'a [u8],
     /// The membership updates, up to the first malformed one.
-    updates: Vec<Update<'a>>,
+    updates: Vec<EncodedUpdate<'a>>,
     /// The encoded items after the updates, or `None` if an update is malformed, in which case the SWIM engine rejects
     /// the message.
     items: Option<&'a [u8]>,
@@ -29,18 +29,18 @@ pub(super) struct Packet<'a> {
 
 /// A membership update, in decoded and encoded form.
 #[derive(Debug)]
-struct Update<'a> {
+struct EncodedUpdate<'a> {
     member: MemberState,
     bytes: &'a [u8],
 }
 
 /// A filtered SWIM message, ready to be passed to the engine.
 #[derive(Debug)]
-pub(super) struct Sifted {
+pub(super) struct FilteredMessage {
     /// The encoded message without the updates that were filtered out.
     pub(super) bytes: Vec<u8>,
     /// Members whose state the message may change.
-    pub(super) about: Vec<NodeId>,
+    pub(super) affected: Vec<NodeId>,
     /// The membership updates that were kept.
     pub(super) updates: Vec<MemberState>,
     /// True if an update was dropped because there is no signed proof of its generation.
@@ -49,32 +49,32 @@ pub(super) struct Sifted {
 
 /// Number of this node's previous generations for which pings are still recognised. Renewals are rare, so peers know
 /// only the latest few.
-const FORMER_LIVES: usize = 3;
+const MAX_OLD_GENERATIONS: usize = 3;
 
 /// Returns the sender if `payload` is a ping addressed to a recent previous generation of `me`. That sender missed the
 /// renewal and would declare the old generation failed.
-pub(super) fn prober_of_former_life(payload: &[u8], me: &Peer) -> Option<Peer> {
-    let bumps = (0..me.bump()).rev().take(FORMER_LIVES);
-    let mut messages = bumps.filter_map(|bump| restore(payload, &me.reborn(me.epoch(), bump)));
+pub(super) fn prober_of_old_generation(payload: &[u8], me: &Peer) -> Option<Peer> {
+    let bumps = (0..me.bump()).rev().take(MAX_OLD_GENERATIONS);
+    let mut messages = bumps.filter_map(|bump| restore(payload, &me.with_generation(me.epoch(), bump)));
     let message = messages.find(|message| !message.is_empty())?;
-    let header = Packet::decode(&message).ok()?.header;
+    let header = SwimPacket::decode(&message).ok()?.header;
     matches!(header.message, MessageType::Ping(_)).then_some(header.src)
 }
 
 /// The filter's decision for one membership update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum UpdateDisposition {
     /// Pass the update to the SWIM engine.
     Keep,
     /// Drop the update, because it is redundant or not acceptable.
     Drop,
     /// The update declares an active member failed, so the failure detector evaluates it first.
-    Verdict,
+    Declaration,
     /// Drop the update, because there is no signed proof of its generation yet.
     Unproven,
 }
 
-impl<'a> Packet<'a> {
+impl<'a> SwimPacket<'a> {
     /// Decodes the output of `restore`. Returns `None` for an empty message, which means that it was not addressed to
     /// this node's current generation.
     ///
@@ -101,7 +101,7 @@ impl<'a> Packet<'a> {
             let Ok(member) = get_member(&mut rest) else {
                 return Ok(Self { header, head, body, updates, items });
             };
-            updates.push(Update { member, bytes: &before[..before.len() - rest.len()] });
+            updates.push(EncodedUpdate { member, bytes: &before[..before.len() - rest.len()] });
         }
         items.replace(rest);
         Ok(Self { header, head, body, updates, items })
@@ -109,28 +109,31 @@ impl<'a> Packet<'a> {
 
     /// Filters the updates with `fate`, and returns the filtered message and, separately, the failure declarations. A
     /// message with a malformed update is returned unfiltered, for the SWIM engine to reject.
-    pub(super) fn sift(&self, fate: impl Fn(&MemberState) -> Fate) -> (Sifted, Vec<MemberState>) {
+    pub(super) fn filter_updates(
+        &self,
+        fate: impl Fn(&MemberState) -> UpdateDisposition,
+    ) -> (FilteredMessage, Vec<MemberState>) {
         let fates: Vec<_> = self.updates.iter().map(|update| (update, fate(&update.member))).collect();
         let with = |wanted| fates.iter().filter(move |(_, fate)| *fate == wanted).map(|(update, _)| *update);
-        let updates: Vec<_> = with(Fate::Keep).map(|update| update.member).collect();
+        let updates: Vec<_> = with(UpdateDisposition::Keep).map(|update| update.member).collect();
         let about = updates.iter().map(|member| member.peer.id).collect();
         let kept = updates.len();
         let (Some(items), false) = (self.items, kept == fates.len()) else {
             let bytes = [self.head, self.body].concat();
-            return (Sifted { bytes, about, updates, has_unproven: false }, vec![]);
+            return (FilteredMessage { bytes, affected: about, updates, has_unproven: false }, vec![]);
         };
-        let verdicts = with(Fate::Verdict).map(|update| update.member).collect();
+        let verdicts = with(UpdateDisposition::Declaration).map(|update| update.member).collect();
         let mut bytes = self.head.to_vec();
         bytes.extend(u16::try_from(kept).unwrap_or(0).to_be_bytes());
-        with(Fate::Keep).for_each(|update| bytes.extend_from_slice(update.bytes));
+        with(UpdateDisposition::Keep).for_each(|update| bytes.extend_from_slice(update.bytes));
         bytes.extend_from_slice(items);
-        let has_unproven = with(Fate::Unproven).next().is_some();
-        (Sifted { bytes, about, updates, has_unproven }, verdicts)
+        let has_unproven = with(UpdateDisposition::Unproven).next().is_some();
+        (FilteredMessage { bytes, affected: about, updates, has_unproven }, verdicts)
     }
 
     /// Returns the message reduced to its header, for use when the member table is full.
-    pub(super) fn header_only(&self) -> Sifted {
-        Sifted { bytes: self.head.to_vec(), about: vec![], updates: vec![], has_unproven: false }
+    pub(super) fn header_only(&self) -> FilteredMessage {
+        FilteredMessage { bytes: self.head.to_vec(), affected: vec![], updates: vec![], has_unproven: false }
     }
 
     /// Returns the piggybacked items that follow the updates.
@@ -172,41 +175,47 @@ mod tests {
         out
     }
 
-    fn fate(update: &MemberState) -> Fate {
+    fn fate(update: &MemberState) -> UpdateDisposition {
         match update.status {
-            SwimStatus::Alive => Fate::Drop,
-            SwimStatus::Suspect => Fate::Keep,
-            SwimStatus::Down => Fate::Verdict,
+            SwimStatus::Alive => UpdateDisposition::Drop,
+            SwimStatus::Suspect => UpdateDisposition::Keep,
+            SwimStatus::Down => UpdateDisposition::Declaration,
         }
     }
 
     #[test]
-    fn repetitions_are_dropped_and_verdicts_come_beside_the_rest() {
+    fn filter_drops_repeats_and_separates_failure_declarations() {
         let [known, news, verdict] = [
             MemberState::alive(peer(3)),
             MemberState::new(peer(4), 0, SwimStatus::Suspect),
             MemberState::down(peer(5)),
         ];
         let whole = message(&[known, news, verdict], b"items");
-        let (sifted, verdicts) = Packet::decode(&whole).unwrap().sift(fate);
+        let (sifted, verdicts) = SwimPacket::decode(&whole).unwrap().filter_updates(fate);
         assert_eq!(sifted.bytes, message(&[news], b"items"));
-        assert_eq!((sifted.about, sifted.updates, verdicts), (vec![news.peer.id], vec![news], vec![verdict]));
+        assert_eq!(
+            (sifted.affected, sifted.updates, verdicts),
+            (vec![news.peer.id], vec![news], vec![verdict])
+        );
     }
 
     #[test]
-    fn a_message_that_does_not_read_reaches_the_engine_as_it_came() {
+    fn malformed_message_reaches_foca_unfiltered() {
         let mut whole = message(&[MemberState::alive(peer(3)), MemberState::down(peer(4))], b"");
         whole.pop();
-        let (sifted, verdicts) = Packet::decode(&whole).unwrap().sift(fate);
+        let (sifted, verdicts) = SwimPacket::decode(&whole).unwrap().filter_updates(fate);
         assert_eq!((sifted.bytes, verdicts), (whole.clone(), vec![]));
-        let unproven = Packet::decode(&whole).unwrap().sift(|_| Fate::Unproven).0;
+        let unproven = SwimPacket::decode(&whole).unwrap().filter_updates(|_| UpdateDisposition::Unproven).0;
         assert!(
             unproven.updates.is_empty(),
             "a node that takes in strangers itself would believe a life without proof"
         );
         let bare = message(&[], b"");
         for length in [bare.len(), bare.len() - 1, bare.len() - 2] {
-            assert_eq!(Packet::decode(&bare[..length]).unwrap().sift(fate).0.bytes, bare[..length]);
+            assert_eq!(
+                SwimPacket::decode(&bare[..length]).unwrap().filter_updates(fate).0.bytes,
+                bare[..length]
+            );
         }
     }
 }

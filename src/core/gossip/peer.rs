@@ -14,28 +14,28 @@ pub struct Peer {
     /// Id of the node.
     pub id: NodeId,
     /// The node's generation and gossip address.
-    pub(super) place: Place,
+    pub(super) slot: PeerSlot,
 }
 
 /// A peer's generation and address without its id, for maps that are keyed by id.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct PeerSlot {
     /// Epoch and renewal count in big-endian wire format, so that a later generation compares greater.
     order: [u8; EPOCH_BYTES + 2],
     ip: IpAddr,
     port: [u8; 2],
 }
 
-impl Place {
+impl PeerSlot {
     /// Combines this generation and address with a node id into a peer.
-    pub(super) fn of(self, id: NodeId) -> Peer {
-        Peer { id, place: self }
+    pub(super) fn with_id(self, id: NodeId) -> Peer {
+        Peer { id, slot: self }
     }
 }
 
 /// A node's generation number: epoch and renewal count. A later generation compares greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct LifeNumber {
+pub(super) struct GenerationNumber {
     pub(super) epoch: Epoch,
     pub(super) bump: u16,
 }
@@ -46,12 +46,12 @@ impl Peer {
     /// larger epoch is clamped to [`Epoch::LAST`].
     pub fn new(id: NodeId, addr: SocketAddr, epoch: Epoch, bump: u16) -> Self {
         let order = epoch.min(Epoch::LAST).0 << 16 | u64::from(bump);
-        Place { order: order.to_be_bytes(), ip: addr.ip(), port: addr.port().to_be_bytes() }.of(id)
+        PeerSlot { order: order.to_be_bytes(), ip: addr.ip(), port: addr.port().to_be_bytes() }.with_id(id)
     }
 
     /// Returns the peer's gossip address. It is unspecified for a message's destination, which is encoded without one.
     pub fn addr(&self) -> SocketAddr {
-        SocketAddr::new(self.place.ip, u16::from_be_bytes(self.place.port))
+        SocketAddr::new(self.slot.ip, u16::from_be_bytes(self.slot.port))
     }
 
     /// Returns the peer's epoch, which increases each time the node starts.
@@ -61,29 +61,29 @@ impl Peer {
 
     /// Returns how often the node has rejoined within this epoch after being declared failed.
     pub fn bump(&self) -> u16 {
-        let [.., high, low] = self.place.order;
+        let [.., high, low] = self.slot.order;
         u16::from_be_bytes([high, low])
     }
 
     /// Returns the peer's generation number.
-    pub(super) fn life(&self) -> LifeNumber {
-        LifeNumber { epoch: self.epoch(), bump: self.bump() }
+    pub(super) fn generation(&self) -> GenerationNumber {
+        GenerationNumber { epoch: self.epoch(), bump: self.bump() }
     }
 
     /// Returns the generation as an integer that orders the generations of one node.
     fn order(&self) -> u64 {
-        u64::from_be_bytes(self.place.order)
+        u64::from_be_bytes(self.slot.order)
     }
 
     /// Returns the same node and address with a different generation.
-    pub(super) fn reborn(&self, epoch: Epoch, bump: u16) -> Self {
+    pub(super) fn with_generation(&self, epoch: Epoch, bump: u16) -> Self {
         Self::new(self.id, self.addr(), epoch, bump)
     }
 
     /// Returns the generation in which this node rejoins after being declared failed, or `None` if the renewal count is
     /// exhausted.
     pub(super) fn next_generation(&self) -> Option<Self> {
-        self.bump().checked_add(1).map(|bump| self.reborn(self.epoch(), bump))
+        self.bump().checked_add(1).map(|bump| self.with_generation(self.epoch(), bump))
     }
 
     /// Returns true if this is a later generation than `other`, which should be the same node.
@@ -142,25 +142,25 @@ pub(super) fn socket_bytes(addr: SocketAddr) -> [u8; SOCKET_LEN] {
 }
 
 /// Encodes a peer's id and generation, without its address, in 24 bytes.
-pub(super) fn put_life(peer: &Peer, out: &mut impl BufMut) {
+pub(super) fn put_generation(peer: &Peer, out: &mut impl BufMut) {
     out.put_slice(peer.id.as_bytes());
-    out.put_slice(&peer.place.order);
+    out.put_slice(&peer.slot.order);
 }
 
-/// Decodes the output of `put_life`. The peer's address is left unspecified.
-pub(super) fn get_life(bytes: &mut impl Buf) -> Result<Peer, PeerError> {
+/// Decodes the output of `put_generation`. The peer's address is left unspecified.
+pub(super) fn get_generation(bytes: &mut impl Buf) -> Result<Peer, PeerError> {
     let mut id = [0; NodeId::LEN];
     bytes.try_copy_to_slice(&mut id)?;
     let id = NodeId::try_from(id).map_err(|_| PeerError::Invalid("nil id"))?;
     let mut order = [0; EPOCH_BYTES + 2];
     bytes.try_copy_to_slice(&mut order)?;
-    Ok(Place { order, ip: Ipv4Addr::UNSPECIFIED.into(), port: [0; 2] }.of(id))
+    Ok(PeerSlot { order, ip: Ipv4Addr::UNSPECIFIED.into(), port: [0; 2] }.with_id(id))
 }
 
 /// Encodes a peer with its address: 31 bytes for IPv4, 43 for IPv6.
 pub(super) fn put_peer(peer: &Peer, out: &mut impl BufMut) {
-    put_life(peer, out);
-    match peer.place.ip {
+    put_generation(peer, out);
+    match peer.slot.ip {
         IpAddr::V4(ip) => {
             out.put_u8(4);
             out.put_slice(&ip.octets());
@@ -170,7 +170,7 @@ pub(super) fn put_peer(peer: &Peer, out: &mut impl BufMut) {
             out.put_slice(&ip.octets());
         }
     }
-    out.put_slice(&peer.place.port);
+    out.put_slice(&peer.slot.port);
 }
 
 /// Maximum encoded length of a peer, reached with an IPv6 address.
@@ -178,7 +178,7 @@ pub(super) const MAX_PEER_LEN: usize = 24 + 1 + 16 + 2;
 
 /// Decodes the output of `put_peer`, rejecting addresses that cannot be sent to.
 pub(super) fn get_peer(bytes: &mut impl Buf) -> Result<Peer, PeerError> {
-    let Peer { id, place } = get_life(bytes)?;
+    let Peer { id, slot: place } = get_generation(bytes)?;
     let ip: IpAddr = match bytes.try_get_u8()? {
         4 => Ipv4Addr::from_bits(bytes.try_get_u32()?).into(),
         6 => Ipv6Addr::from_bits(bytes.try_get_u128()?).into(),
@@ -188,7 +188,7 @@ pub(super) fn get_peer(bytes: &mut impl Buf) -> Result<Peer, PeerError> {
     if ip.is_unspecified() || ip.is_multicast() || port == 0 {
         return Err(PeerError::Invalid("address that cannot be sent to"));
     }
-    Ok(Place { ip, port: port.to_be_bytes(), ..place }.of(id))
+    Ok(PeerSlot { ip, port: port.to_be_bytes(), ..place }.with_id(id))
 }
 
 #[cfg(test)]
@@ -210,7 +210,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(peer in any_peer()) {
+        fn peer_encoding_round_trips_and_rejects_truncation(peer in any_peer()) {
             let mut bytes = Vec::new();
             put_peer(&peer, &mut bytes);
             prop_assert!(bytes.len() <= MAX_PEER_LEN);
@@ -222,8 +222,8 @@ mod tests {
         }
 
         #[test]
-        fn of_two_lives_of_one_node_exactly_one_wins(a in any_peer(), epoch in 0..1_u64 << 48, bump: u16) {
-            let b = a.reborn(Epoch(epoch), bump);
+        fn exactly_one_of_two_generations_wins_address_conflict(a in any_peer(), epoch in 0..1_u64 << 48, bump: u16) {
+            let b = a.with_generation(Epoch(epoch), bump);
             prop_assert_eq!(a != b, a.is_later_than(&b) ^ b.is_later_than(&a));
         }
     }

@@ -10,8 +10,8 @@ use minicbor::{Decode, Decoder, Encode};
 
 use super::{frame, peer::get_peer};
 use crate::{
-    bootstrap::protocols::Mismatch,
-    wire::{Kind, Opened},
+    bootstrap::protocols::PeerProtocolMismatch,
+    wire::{Kind, OpenedPacket},
 };
 
 /// The version of the requests and replies that this agent speaks.
@@ -23,9 +23,9 @@ pub(crate) const PROBE: &[u8] = b"\x82\x02\x82\x50protocol probe 1\x40";
 
 /// The replies that identify a protocol. They share their numbering with `Reply`.
 #[derive(Debug, Encode, Decode)]
-enum Identifying {
+enum VersionReply {
     #[n(3)]
-    Taken,
+    Ack,
     /// The request is unknown to the peer, which speaks this range of protocol versions.
     #[n(8)]
     Unsupported {
@@ -38,17 +38,19 @@ enum Identifying {
 
 /// The reply to a request of a later version.
 pub(super) fn unsupported() -> Vec<u8> {
-    frame::write(&Identifying::Unsupported { oldest: PROTOCOL, newest: PROTOCOL })
+    frame::write(&VersionReply::Unsupported { oldest: PROTOCOL, newest: PROTOCOL })
 }
 
 /// The mismatch that a response proves, if any.
-pub(super) fn mismatch(response: &Opened<'_>, answers_probe: bool) -> Option<Mismatch> {
+pub(super) fn mismatch(response: &OpenedPacket<'_>, answers_probe: bool) -> Option<PeerProtocolMismatch> {
     if response.kind != Kind::Reply {
         return None;
     }
     match minicbor::decode(&response.payload).ok()? {
-        Identifying::Taken => answers_probe.then_some(Mismatch::Older),
-        Identifying::Unsupported { oldest, .. } => (oldest > PROTOCOL).then_some(Mismatch::Newer),
+        VersionReply::Ack => answers_probe.then_some(PeerProtocolMismatch::Older),
+        VersionReply::Unsupported { oldest, .. } => {
+            (oldest > PROTOCOL).then_some(PeerProtocolMismatch::Newer)
+        }
     }
 }
 

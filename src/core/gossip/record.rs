@@ -7,12 +7,12 @@ use sha2::{Digest as _, Sha256};
 
 use super::{
     metadata::{MetadataError, MetadataTooLarge, decode_with_version, encode_with_version},
-    peer::{Peer, put_life, socket_bytes},
+    peer::{Peer, put_generation, socket_bytes},
 };
 use crate::{
     membership::Metadata,
     node::{ClusterName, Epoch, NodeId},
-    signing::{Domain, NodeKey, Seal},
+    signing::{Domain, NodeKey, SignatureWithKey},
 };
 
 /// The version of a node's metadata, ordered by epoch and then by a counter within that epoch.
@@ -28,7 +28,7 @@ pub struct Stamp {
 /// has a valid signature, so no node can forge another node's generation.
 #[derive(Debug, Clone)]
 pub struct Record {
-    life: LifeProof,
+    life: GenerationProof,
     bytes: Vec<u8>,
     metadata: Arc<Metadata>,
     agent_version: Option<Arc<str>>,
@@ -36,11 +36,11 @@ pub struct Record {
 
 /// A verified statement, signed by a node, of its epoch, its gossip address and the digest of its metadata.
 #[derive(Debug, Clone, Copy)]
-pub struct LifeProof(Claimed);
+pub struct GenerationProof(UnverifiedProof);
 
 /// A node's signed statement of its epoch, address and metadata digest, before verification.
 #[derive(Debug, Clone, Copy)]
-pub struct Claimed {
+pub struct UnverifiedProof {
     /// The node that supposedly signed the statement.
     pub owner: NodeId,
     /// The node's gossip address in this epoch.
@@ -52,28 +52,28 @@ pub struct Claimed {
     /// SHA-256 of the metadata.
     pub digest: [u8; DIGEST_LEN],
     /// Signature of the owner.
-    pub seal: Seal,
+    pub seal: SignatureWithKey,
 }
 
 /// Length of a SHA-256 digest in bytes.
 pub(super) const DIGEST_LEN: usize = 32;
 
-impl Claimed {
+impl UnverifiedProof {
     /// Returns the signed bytes: port, IP, epoch, version, instance id and metadata digest.
-    fn content(&self) -> Vec<u8> {
+    fn signed_bytes(&self) -> Vec<u8> {
         let Stamp { epoch, version } = self.stamp;
         let numbers = [&epoch.0.to_be_bytes()[..], &version.to_be_bytes(), &self.instance.to_be_bytes()];
         [&socket_bytes(self.addr)[..], &numbers.concat(), &self.digest].concat()
     }
 }
 
-impl LifeProof {
+impl GenerationProof {
     /// Verifies the signature of a node's statement about itself.
     ///
     /// # Errors
     /// Fails if the statement is not signed by its owner.
-    pub fn verify(cluster: &ClusterName, claimed: Claimed) -> Result<Self, MetadataError> {
-        let signer = claimed.seal.signer(Domain::Life, cluster, &claimed.content());
+    pub fn verify(cluster: &ClusterName, claimed: UnverifiedProof) -> Result<Self, MetadataError> {
+        let signer = claimed.seal.signer(Domain::Life, cluster, &claimed.signed_bytes());
         if signer == Ok(claimed.owner) {
             Ok(Self(claimed))
         } else {
@@ -92,7 +92,7 @@ impl LifeProof {
     }
 
     /// Returns the proof's raw fields, for encoding.
-    pub fn claimed(&self) -> Claimed {
+    pub fn claimed(&self) -> UnverifiedProof {
         self.0
     }
 
@@ -112,10 +112,17 @@ impl Record {
     ///
     /// # Errors
     /// Fails if the record is not signed by its owner or the metadata is invalid.
-    pub fn read(cluster: &ClusterName, claimed: Claimed, bytes: &[u8]) -> Result<Arc<Self>, MetadataError> {
-        let life = LifeProof::verify(cluster, Claimed { digest: Sha256::digest(bytes).into(), ..claimed })?;
+    pub fn read(
+        cluster: &ClusterName,
+        claimed: UnverifiedProof,
+        bytes: &[u8],
+    ) -> Result<Arc<Self>, MetadataError> {
+        let generation = GenerationProof::verify(
+            cluster,
+            UnverifiedProof { digest: Sha256::digest(bytes).into(), ..claimed },
+        )?;
         let (metadata, agent_version) = decode_with_version(bytes)?;
-        Ok(Self { life, bytes: bytes.to_vec(), metadata: metadata.into(), agent_version }.into())
+        Ok(Self { life: generation, bytes: bytes.to_vec(), metadata: metadata.into(), agent_version }.into())
     }
 
     /// Encodes and signs a node's own metadata record.
@@ -131,15 +138,17 @@ impl Record {
         let encode = |version| encode_with_version(&metadata, version).map(|bytes| (bytes, version));
         // Omit the agent version if the metadata would otherwise exceed the size limit.
         let (bytes, version) = encode(Some(env!("CARGO_PKG_VERSION"))).or_else(|_| encode(None))?;
-        let (digest, seal) = (Sha256::digest(&bytes).into(), Seal::from_bytes(&[0; Seal::LEN]));
-        let unsigned = Claimed { owner: key.id(), addr, stamp, instance, digest, seal };
-        let seal = key.seal(Domain::Life, cluster, &unsigned.content());
-        let life = LifeProof(Claimed { seal, ..unsigned });
-        Ok(Self { life, bytes, metadata: metadata.into(), agent_version: version.map(Arc::from) }.into())
+        let (digest, seal) =
+            (Sha256::digest(&bytes).into(), SignatureWithKey::from_bytes(&[0; SignatureWithKey::LEN]));
+        let unsigned = UnverifiedProof { owner: key.id(), addr, stamp, instance, digest, seal };
+        let seal = key.sign(Domain::Life, cluster, &unsigned.signed_bytes());
+        let generation = GenerationProof(UnverifiedProof { seal, ..unsigned });
+        Ok(Self { life: generation, bytes, metadata: metadata.into(), agent_version: version.map(Arc::from) }
+            .into())
     }
 
     /// Returns the signed proof of the owner's epoch and address.
-    pub fn life(&self) -> &LifeProof {
+    pub fn life(&self) -> &GenerationProof {
         &self.life
     }
 
@@ -171,16 +180,16 @@ impl Record {
 
 /// A function that verifies and decodes a metadata record. Normally [`Record::read`]; a simulation of thousands of
 /// nodes in one process substitutes one that shares identical records.
-pub type ReadRecord = fn(&ClusterName, Claimed, &[u8]) -> Result<Arc<Record>, MetadataError>;
+pub type ReadRecord = fn(&ClusterName, UnverifiedProof, &[u8]) -> Result<Arc<Record>, MetadataError>;
 
 /// A verifier for the signed records and leave messages of one cluster.
 #[derive(Debug, Clone)]
-pub(super) struct Reader {
+pub(super) struct RecordVerifier {
     cluster: ClusterName,
     read: ReadRecord,
 }
 
-impl Reader {
+impl RecordVerifier {
     pub(super) fn new(cluster: ClusterName, read: ReadRecord) -> Self {
         Self { cluster, read }
     }
@@ -189,51 +198,51 @@ impl Reader {
     ///
     /// # Errors
     /// Fails in the same cases as [`Record::read`].
-    pub(super) fn read(&self, claimed: Claimed, bytes: &[u8]) -> Result<Arc<Record>, MetadataError> {
+    pub(super) fn read(&self, claimed: UnverifiedProof, bytes: &[u8]) -> Result<Arc<Record>, MetadataError> {
         (self.read)(&self.cluster, claimed, bytes)
     }
 
     /// Verifies the proof of a generation without its metadata.
     ///
     /// # Errors
-    /// Fails in the same cases as [`LifeProof::verify`].
-    pub(super) fn life(&self, claimed: Claimed) -> Result<LifeProof, MetadataError> {
-        LifeProof::verify(&self.cluster, claimed)
+    /// Fails in the same cases as [`GenerationProof::verify`].
+    pub(super) fn verify_proof(&self, claimed: UnverifiedProof) -> Result<GenerationProof, MetadataError> {
+        GenerationProof::verify(&self.cluster, claimed)
     }
 
     /// Verifies a leave message. Returns `None` unless the leaving node signed it.
-    pub(super) fn goodbye(&self, life: Peer, seal: Seal) -> Option<Goodbye> {
-        let signer = seal.signer(Domain::Goodbye, &self.cluster, &goodbye_content(&life));
-        (signer == Ok(life.id)).then_some(Goodbye { life, seal })
+    pub(super) fn verify_leave(&self, life: Peer, seal: SignatureWithKey) -> Option<LeaveMessage> {
+        let signer = seal.signer(Domain::Goodbye, &self.cluster, &leave_signed_bytes(&life));
+        (signer == Ok(life.id)).then_some(LeaveMessage { peer: life, seal })
     }
 }
 
 /// A leave message for one generation of a node, signed by that node.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Goodbye {
-    life: Peer,
-    seal: Seal,
+pub(super) struct LeaveMessage {
+    peer: Peer,
+    seal: SignatureWithKey,
 }
 
-impl Goodbye {
+impl LeaveMessage {
     /// Signs a leave message for a generation of the node that owns `key`.
-    pub(super) fn say(key: &NodeKey, cluster: &ClusterName, life: Peer) -> Self {
-        Self { life, seal: key.seal(Domain::Goodbye, cluster, &goodbye_content(&life)) }
+    pub(super) fn sign(key: &NodeKey, cluster: &ClusterName, life: Peer) -> Self {
+        Self { peer: life, seal: key.sign(Domain::Goodbye, cluster, &leave_signed_bytes(&life)) }
     }
 
     /// Returns the generation that has left.
-    pub(super) fn life(&self) -> &Peer {
-        &self.life
+    pub(super) fn peer(&self) -> &Peer {
+        &self.peer
     }
 
     /// Returns the leaving node's signature.
-    pub(super) fn seal(&self) -> Seal {
+    pub(super) fn seal(&self) -> SignatureWithKey {
         self.seal
     }
 }
 
-fn goodbye_content(life: &Peer) -> Vec<u8> {
+fn leave_signed_bytes(life: &Peer) -> Vec<u8> {
     let mut content = Vec::new();
-    put_life(life, &mut content);
+    put_generation(life, &mut content);
     content
 }

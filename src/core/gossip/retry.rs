@@ -5,22 +5,22 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 
-use super::{action::Purpose, protocol::PROBE};
+use super::{action::DialPurpose, protocol::PROBE};
 use crate::wire::{KeyId, PacketId, Wire};
 
 /// A request and its remaining attempts.
 #[derive(Debug)]
-pub(super) struct Again {
+pub(super) struct RequestRetries {
     payload: Vec<u8>,
-    attempt: Attempt,
+    attempt: RequestAttempt,
     /// Remaining attempts, the next one last.
-    untried: Vec<Attempt>,
+    untried: Vec<RequestAttempt>,
     /// Set once the peer has asked for a freshness proof.
     challenged: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Attempt {
+enum RequestAttempt {
     Request(Option<KeyId>),
     /// An agent of protocol 1 cannot decode the request, but it answers [`PROBE`].
     Probe(Option<KeyId>),
@@ -30,56 +30,56 @@ enum Attempt {
 
 /// Outcome of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Unanswered {
+pub(super) enum AttemptOutcome {
     /// The peer closed the connection.
     Closed,
     /// The peer wants a freshness proof.
     Challenged,
     /// A response, or a failure that a retry would not fix.
-    Otherwise,
+    Final,
 }
 
-impl Again {
+impl RequestRetries {
     /// Plans the attempts under `key` and then under `others`, last first.
-    pub(super) fn new(payload: Vec<u8>, key: KeyId, others: &[KeyId], purpose: Purpose) -> Self {
+    pub(super) fn new(payload: Vec<u8>, key: KeyId, others: &[KeyId], purpose: DialPurpose) -> Self {
         let keys = others.iter().copied().chain([key]).filter(|_| may_be_seed(purpose));
-        let queries = keys.clone().map(Attempt::NameQuery);
-        let probes = keys.map(Some).map(Attempt::Probe);
-        let requests = others.iter().copied().map(Some).map(Attempt::Request);
+        let queries = keys.clone().map(RequestAttempt::NameQuery);
+        let probes = keys.map(Some).map(RequestAttempt::Probe);
+        let requests = others.iter().copied().map(Some).map(RequestAttempt::Request);
         let untried = queries.chain(probes).chain(requests).collect();
-        Self { payload, attempt: Attempt::Request(Some(key)), untried, challenged: false }
+        Self { payload, attempt: RequestAttempt::Request(Some(key)), untried, challenged: false }
     }
 
     /// Plans the attempts that follow an unencrypted request, which itself is never repeated.
-    pub(super) fn plain(purpose: Purpose) -> Option<Self> {
+    pub(super) fn plain(purpose: DialPurpose) -> Option<Self> {
         may_be_seed(purpose).then(|| Self {
             payload: Vec::new(),
-            attempt: Attempt::Request(None),
-            untried: vec![Attempt::Probe(None)],
+            attempt: RequestAttempt::Request(None),
+            untried: vec![RequestAttempt::Probe(None)],
             challenged: true,
         })
     }
 
     /// True if the current attempt is the probe for an older protocol.
     pub(super) fn is_probe(&self) -> bool {
-        matches!(self.attempt, Attempt::Probe(_))
+        matches!(self.attempt, RequestAttempt::Probe(_))
     }
 
     /// The attempt to make after this outcome, if any.
-    pub(super) fn next(mut self, answer: Unanswered) -> Option<Self> {
+    pub(super) fn next(mut self, answer: AttemptOutcome) -> Option<Self> {
         match answer {
-            Unanswered::Challenged if !self.challenged => Some(Self { challenged: true, ..self }),
-            Unanswered::Closed => Some(Self { attempt: self.untried.pop()?, ..self }),
-            Unanswered::Challenged | Unanswered::Otherwise => None,
+            AttemptOutcome::Challenged if !self.challenged => Some(Self { challenged: true, ..self }),
+            AttemptOutcome::Closed => Some(Self { attempt: self.untried.pop()?, ..self }),
+            AttemptOutcome::Challenged | AttemptOutcome::Final => None,
         }
     }
 
     /// Encrypts the current attempt. Returns the frame and the id to which the response is bound.
     pub(super) fn seal(&self, wire: &mut Wire, to: SocketAddr) -> (Bytes, Option<PacketId>) {
         match self.attempt {
-            Attempt::Request(key) => wire.seal_request(to, key, &self.payload),
-            Attempt::Probe(key) => wire.seal_request(to, key, PROBE),
-            Attempt::NameQuery(key) => wire.seal_name_query(key),
+            RequestAttempt::Request(key) => wire.seal_request(to, key, &self.payload),
+            RequestAttempt::Probe(key) => wire.seal_request(to, key, PROBE),
+            RequestAttempt::NameQuery(key) => wire.seal_name_query(key),
         }
     }
 
@@ -89,6 +89,6 @@ impl Again {
     }
 }
 
-fn may_be_seed(purpose: Purpose) -> bool {
-    matches!(purpose, Purpose::Round | Purpose::Exchange | Purpose::Asked(_))
+fn may_be_seed(purpose: DialPurpose) -> bool {
+    matches!(purpose, DialPurpose::JoinRound | DialPurpose::Exchange | DialPurpose::OperatorJoin(_))
 }

@@ -13,21 +13,21 @@ use std::{
 
 use litemap::LiteMap;
 
-pub(super) use self::{
-    entries::{Change, Refreshed, Sight},
-    life::{Heard, Life},
-};
 use self::{
-    entries::{Entries, Entry, insert_all},
-    room::Room,
+    entries::{MemberEntries, MemberTableEntry, insert_all},
+    room::MetadataQuota,
+};
+pub(super) use self::{
+    entries::{MemberSnapshot, MemberTransition, RefreshResult},
+    life::{LastContact, MemberLiveness},
 };
 use super::{
-    packet::Fate,
-    peer::{LifeNumber, Peer},
-    record::{Goodbye, LifeProof, Record, Stamp},
+    packet::UpdateDisposition,
+    peer::{GenerationNumber, Peer},
+    record::{GenerationProof, LeaveMessage, Record, Stamp},
     state::{EntryHash, MAX_MEMBERS},
     swim::{
-        foca_adapter::{Engine, Touched},
+        foca_adapter::{FocaAdapter, TouchedMembers},
         member::{MemberState, SwimStatus},
     },
 };
@@ -38,73 +38,73 @@ use crate::{
 
 /// Minimum number of non-members whose metadata and leave messages are kept, since both may arrive before the member
 /// itself is known.
-const HEARSAY: usize = 64;
+const MIN_NON_MEMBERS: usize = 64;
 
 /// Everything that this node knows about the members. foca decides who is a member; the roster is synchronised with it
 /// after each call into foca.
 #[derive(Debug)]
-pub(super) struct Roster {
-    entries: Entries,
+pub(super) struct MemberTable {
+    entries: MemberEntries,
     /// Metadata of each node, including this one. Some of these nodes may not be members yet.
     records: LiteMap<NodeId, Arc<Record>>,
     /// Bytes of the metadata quota in use.
-    room: Room,
+    room: MetadataQuota,
     /// Signed proofs of generations whose metadata has not arrived yet.
-    proofs: BTreeMap<NodeId, LifeProof>,
+    proofs: BTreeMap<NodeId, GenerationProof>,
     /// The latest leave message from each node.
-    left: BTreeMap<NodeId, Goodbye>,
+    left: BTreeMap<NodeId, LeaveMessage>,
     /// For each node that an operator has removed with `forget`, the latest generation removed.
-    forgotten: BTreeMap<NodeId, LifeNumber>,
+    forgotten: BTreeMap<NodeId, GenerationNumber>,
     /// Last direct contact with each node.
-    heard: BTreeMap<NodeId, Heard>,
+    heard: BTreeMap<NodeId, LastContact>,
     /// Members to re-evaluate at the next refresh, because information held outside foca (such as a leave message) may
     /// have changed their status.
     outdated: BTreeSet<NodeId>,
     /// Number of stale entries that incremental updates missed and a full audit found.
-    overlooked: u64,
+    stale_entries: u64,
 }
 
-impl Roster {
+impl MemberTable {
     /// Creates an empty roster. The first refresh adds this node, `me`.
     pub(super) fn new(me: NodeId) -> Self {
         Self {
-            entries: Entries::new(),
+            entries: MemberEntries::new(),
             records: LiteMap::new_vec(),
-            room: Room::default(),
+            room: MetadataQuota::default(),
             proofs: BTreeMap::new(),
             left: BTreeMap::new(),
             forgotten: BTreeMap::new(),
             heard: BTreeMap::new(),
             outdated: [me].into(),
-            overlooked: 0,
+            stale_entries: 0,
         }
     }
 
     /// Synchronises with foca the entries in `touched` and those marked as outdated. `own` is this node's status.
     pub(super) fn refresh(
         &mut self,
-        touched: Option<Touched>,
-        engine: &Engine,
+        touched: Option<TouchedMembers>,
+        swim: &FocaAdapter,
         own: MemberStatus,
         now: Instant,
-    ) -> Refreshed {
-        let Touched { mut ids, all } = touched.unwrap_or_default();
+    ) -> RefreshResult {
+        let TouchedMembers { mut ids, all } = touched.unwrap_or_default();
         ids.append(&mut self.outdated);
         if all {
-            self.refresh_all(engine, own, now)
+            self.refresh_all(swim, own, now)
         } else if ids.is_empty() {
-            Refreshed::default()
+            RefreshResult::default()
         } else {
-            self.refresh_some(&ids.into_iter().collect::<Vec<_>>(), engine, own, now)
+            self.refresh_some(&ids.into_iter().collect::<Vec<_>>(), swim, own, now)
         }
     }
 
     /// Synchronises every entry with foca and counts those that were stale. Any stale entry indicates a bug in the
     /// agent.
-    pub(super) fn audit(&mut self, engine: &Engine, own: MemberStatus, now: Instant) -> Refreshed {
-        let refreshed = self.refresh_all(engine, own, now);
+    pub(super) fn audit(&mut self, swim: &FocaAdapter, own: MemberStatus, now: Instant) -> RefreshResult {
+        let refreshed = self.refresh_all(swim, own, now);
         if refreshed.differing > 0 {
-            self.overlooked += refreshed.differing as u64;
+            self.stale_entries += refreshed.differing as u64;
             tracing::warn!(
                 overlooked = refreshed.differing,
                 "the member list had stale entries; this is a bug in the agent, please report it"
@@ -113,9 +113,9 @@ impl Roster {
         refreshed
     }
 
-    fn refresh_all(&mut self, engine: &Engine, own: MemberStatus, now: Instant) -> Refreshed {
-        let seen = self.look_at(|_| true, engine, own, now);
-        let mut refreshed = self.enter(&seen);
+    fn refresh_all(&mut self, swim: &FocaAdapter, own: MemberStatus, now: Instant) -> RefreshResult {
+        let seen = self.observe(|_| true, swim, own, now);
+        let mut refreshed = self.upsert(&seen);
         if seen.len() < self.entries.len() {
             let present: BTreeSet<_> = seen.iter().map(|sight| sight.peer.id).collect();
             let ids = self.entries.iter().map(|(id, _)| *id);
@@ -130,15 +130,15 @@ impl Roster {
     fn refresh_some(
         &mut self,
         ids: &[NodeId],
-        engine: &Engine,
+        swim: &FocaAdapter,
         own: MemberStatus,
         now: Instant,
-    ) -> Refreshed {
+    ) -> RefreshResult {
         // A datagram usually updates one or two members, for which a linear scan costs half as much as a binary search.
         let among =
             |id: &NodeId| if ids.len() <= 4 { ids.contains(id) } else { ids.binary_search(id).is_ok() };
-        let seen = self.look_at(among, engine, own, now);
-        let mut refreshed = self.enter(&seen);
+        let seen = self.observe(among, swim, own, now);
+        let mut refreshed = self.upsert(&seen);
         // Few entries are removed at a time, so a linear search for each is cheap enough.
         if seen.len() < ids.len() {
             let is_gone =
@@ -151,43 +151,43 @@ impl Roster {
 
     /// Returns the current state of the members selected by `among`, according to foca. Skips this node's earlier
     /// generations, which foca also lists.
-    fn look_at(
+    fn observe(
         &self,
         among: impl Fn(&NodeId) -> bool,
-        engine: &Engine,
+        swim: &FocaAdapter,
         own: MemberStatus,
         now: Instant,
-    ) -> Vec<Sight> {
-        let me = engine.me();
-        let others = engine.states().filter(|member| among(&member.peer.id) && member.peer.id != me.id);
-        let mut seen: Vec<_> = others.map(|member| self.sight_of(&member, now)).collect();
+    ) -> Vec<MemberSnapshot> {
+        let me = swim.me();
+        let others = swim.states().filter(|member| among(&member.peer.id) && member.peer.id != me.id);
+        let mut seen: Vec<_> = others.map(|member| self.snapshot_of(&member, now)).collect();
         if among(&me.id) {
-            seen.push(Sight { peer: me, status: own, incarnation: 0, since: now });
+            seen.push(MemberSnapshot { peer: me, status: own, incarnation: 0, since: now });
         }
         seen
     }
 
-    fn sight_of(&self, member: &MemberState, now: Instant) -> Sight {
+    fn snapshot_of(&self, member: &MemberState, now: Instant) -> MemberSnapshot {
         let status = match member.status {
             SwimStatus::Alive => MemberStatus::Alive,
             SwimStatus::Suspect => MemberStatus::Suspect,
             SwimStatus::Down if self.has_left(&member.peer) => MemberStatus::Left,
             SwimStatus::Down => MemberStatus::Failed,
         };
-        Sight { peer: member.peer, status, incarnation: member.incarnation, since: now }
+        MemberSnapshot { peer: member.peer, status, incarnation: member.incarnation, since: now }
     }
 
     /// Inserts or updates the entries for the observed members, and returns what changed.
-    fn enter(&mut self, seen: &[Sight]) -> Refreshed {
+    fn upsert(&mut self, seen: &[MemberSnapshot]) -> RefreshResult {
         let new: Vec<_> = seen.iter().filter(|sight| !self.entries.contains(&sight.peer.id)).collect();
-        self.entries.enter_new(&new);
-        new.iter().for_each(|sight| self.note_change(sight.peer.id));
-        let mut refreshed = Refreshed { differing: new.len(), ..Refreshed::default() };
+        self.entries.insert_new(&new);
+        new.iter().for_each(|sight| self.record_change(sight.peer.id));
+        let mut refreshed = RefreshResult { differing: new.len(), ..RefreshResult::default() };
         for sight in seen {
             if let Some((change, differs)) = self.entries.update(sight) {
                 refreshed.changes.push(change);
                 if differs {
-                    self.note_change(sight.peer.id);
+                    self.record_change(sight.peer.id);
                     refreshed.differing += 1;
                 }
             }
@@ -198,14 +198,14 @@ impl Roster {
     /// Sets or clears a member's degraded flag.
     pub(super) fn set_degraded(&mut self, id: NodeId, degraded: bool) {
         if self.entries.set_degraded(id, degraded) {
-            self.note_change(id);
+            self.record_change(id);
         }
     }
 
     /// Records a change to a member that is visible to readers of the view.
-    fn note_change(&mut self, id: NodeId) {
+    fn record_change(&mut self, id: NodeId) {
         let stamp = self.records.get(&id).map(|record| record.stamp());
-        self.entries.note_change(id, stamp);
+        self.entries.record_change(id, stamp);
     }
 
     fn remove(&mut self, gone: &[NodeId]) {
@@ -218,34 +218,34 @@ impl Roster {
 
     /// Returns how long ago this generation of a member failed or left. Returns zero if it is active or not in the
     /// view, such as an earlier generation of this node.
-    pub(super) fn away_for(&self, life: &Peer, now: Instant) -> Duration {
-        self.entries.away_since(life).map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
+    pub(super) fn absent_for(&self, life: &Peer, now: Instant) -> Duration {
+        self.entries.absent_since(life).map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
     }
 
     /// Backdates the time at which a member failed or left to `since`. Returns the member's current generation if the
     /// time was changed.
-    pub(super) fn note_away(&mut self, id: NodeId, since: Instant) -> Option<Peer> {
-        self.entries.note_away(id, since)
+    pub(super) fn backdate_absence(&mut self, id: NodeId, since: Instant) -> Option<Peer> {
+        self.entries.backdate_absence(id, since)
     }
 
     /// Drops the metadata, proofs and leave messages of non-members once too many have accumulated.
-    pub(super) fn bound_hearsay(&mut self) {
+    pub(super) fn prune_non_members(&mut self) {
         let entries = &self.entries;
-        let bound = 2 * entries.len() + HEARSAY;
-        if self.records.len() > bound {
+        let limit = 2 * entries.len() + MIN_NON_MEMBERS;
+        if self.records.len() > limit {
             self.records.retain(|id, _| entries.contains(id));
             self.room.recount(self.records.values().map(|record| &**record));
         }
-        if self.left.len().max(self.proofs.len()) > bound {
+        if self.left.len().max(self.proofs.len()) > limit {
             self.left.retain(|id, _| entries.contains(id));
             self.proofs.retain(|id, _| entries.contains(id));
         }
     }
 
     /// Records a node's leave message.
-    pub(super) fn note_left(&mut self, left: Goodbye) {
-        let id = left.life().id;
-        if !self.has_left(left.life()) {
+    pub(super) fn record_leave(&mut self, left: LeaveMessage) {
+        let id = left.peer().id;
+        if !self.has_left(left.peer()) {
             self.left.insert(id, left);
         }
         self.outdated.insert(id);
@@ -253,11 +253,11 @@ impl Roster {
 
     /// Returns true if this generation of the node, or a later one, has sent a leave message.
     pub(super) fn has_left(&self, peer: &Peer) -> bool {
-        self.left.get(&peer.id).is_some_and(|left| left.life().life() >= peer.life())
+        self.left.get(&peer.id).is_some_and(|left| left.peer().generation() >= peer.generation())
     }
 
     /// Returns the latest leave message from each node.
-    pub(super) fn left(&self) -> impl Iterator<Item = &Goodbye> {
+    pub(super) fn left(&self) -> impl Iterator<Item = &LeaveMessage> {
         self.left.values()
     }
 
@@ -268,31 +268,33 @@ impl Roster {
     }
 
     /// Stores the signed proof of a generation until that generation's metadata arrives.
-    pub(super) fn note_proof(&mut self, life: LifeProof) {
-        let known = self.records.get(&life.owner()).map(|record| record.stamp());
-        if self.proofs.get(&life.owner()).map(LifeProof::stamp).max(known) < Some(life.stamp()) {
-            self.proofs.insert(life.owner(), life);
+    pub(super) fn store_proof(&mut self, generation: GenerationProof) {
+        let known = self.records.get(&generation.owner()).map(|record| record.stamp());
+        if self.proofs.get(&generation.owner()).map(GenerationProof::stamp).max(known)
+            < Some(generation.stamp())
+        {
+            self.proofs.insert(generation.owner(), generation);
         }
     }
 
     /// Records that an operator has removed this generation of a node, and all earlier ones, with `forget`.
-    pub(super) fn note_forgotten(&mut self, life: &Peer) {
-        let known = self.forgotten.entry(life.id).or_insert(life.life());
-        *known = life.life().max(*known);
+    pub(super) fn mark_forgotten(&mut self, life: &Peer) {
+        let known = self.forgotten.entry(life.id).or_insert(life.generation());
+        *known = life.generation().max(*known);
     }
 
     /// Returns true if an operator has removed this generation of the node, or a later one, with `forget`.
     pub(super) fn is_forgotten(&self, peer: &Peer) -> bool {
-        self.forgotten.get(&peer.id).is_some_and(|life| *life >= peer.life())
+        self.forgotten.get(&peer.id).is_some_and(|generation| *generation >= peer.generation())
     }
 
     /// Records that a message arrived directly from this generation of a node.
-    pub(super) fn note_heard(&mut self, life: Peer, now: Instant) {
-        self.heard.insert(life.id, Heard { at: now, life });
+    pub(super) fn record_contact(&mut self, life: Peer, now: Instant) {
+        self.heard.insert(life.id, LastContact { at: now, peer: life });
     }
 
     /// Returns the last direct contact with a node, if there was any.
-    pub(super) fn heard(&self, id: &NodeId) -> Option<Heard> {
+    pub(super) fn heard(&self, id: &NodeId) -> Option<LastContact> {
         self.heard.get(id).copied()
     }
 
@@ -312,23 +314,23 @@ impl Roster {
     }
 
     /// Returns the liveness state of this specific generation of a node.
-    pub(super) fn state(&self, peer: &Peer) -> Life {
-        let Some(entry) = self.entries.get(&peer.id) else { return Life::Unknown };
-        if entry.place.of(peer.id) != *peer {
-            return Life::Other;
+    pub(super) fn liveness(&self, peer: &Peer) -> MemberLiveness {
+        let Some(entry) = self.entries.get(&peer.id) else { return MemberLiveness::Unknown };
+        if entry.slot.with_id(peer.id) != *peer {
+            return MemberLiveness::OtherGeneration;
         }
-        let Entry { status, incarnation, since, .. } = *entry;
+        let MemberTableEntry { status, incarnation, since, .. } = *entry;
         match status {
-            MemberStatus::Alive => Life::Alive { incarnation },
-            MemberStatus::Suspect => Life::Suspect { incarnation, since },
-            MemberStatus::Failed => Life::Failed,
-            MemberStatus::Left => Life::Left,
+            MemberStatus::Alive => MemberLiveness::Alive { incarnation },
+            MemberStatus::Suspect => MemberLiveness::Suspect { incarnation, since },
+            MemberStatus::Failed => MemberLiveness::Failed,
+            MemberStatus::Left => MemberLiveness::Left,
         }
     }
 
     /// Returns the member's current generation and address, or `None` if the node is not a member.
     pub(super) fn peer(&self, id: &NodeId) -> Option<Peer> {
-        self.entries.get(id).map(|entry| entry.place.of(*id))
+        self.entries.get(id).map(|entry| entry.slot.with_id(*id))
     }
 
     /// Returns a member's SWIM state.
@@ -339,41 +341,41 @@ impl Roster {
             MemberStatus::Suspect => SwimStatus::Suspect,
             MemberStatus::Failed | MemberStatus::Left => SwimStatus::Down,
         };
-        Some(MemberState::new(entry.place.of(*id), entry.incarnation, state))
+        Some(MemberState::new(entry.slot.with_id(*id), entry.incarnation, state))
     }
 
     /// Returns a member's SWIM state, if this generation of it is alive or suspect.
     pub(super) fn active_state(&self, life: &Peer) -> Option<MemberState> {
-        if self.state(life).is_active() { self.member_state(&life.id) } else { None }
+        if self.liveness(life).is_active() { self.member_state(&life.id) } else { None }
     }
 
     /// Decides whether an update about another node is passed to foca, dropped as redundant, or handled as a failure
     /// declaration. Filtering matters because foca scans all members for each update, and most updates in a datagram
     /// contain nothing new.
-    pub(super) fn fate(&self, update: &MemberState) -> Fate {
-        let known = self.state(&update.peer);
+    pub(super) fn classify_update(&self, update: &MemberState) -> UpdateDisposition {
+        let known = self.liveness(&update.peer);
         if update.status == SwimStatus::Down && known.is_active() {
-            return Fate::Verdict;
+            return UpdateDisposition::Declaration;
         }
         let repeats = match known {
-            Life::Alive { incarnation } => {
+            MemberLiveness::Alive { incarnation } => {
                 update.status == SwimStatus::Alive && update.incarnation == incarnation
             }
-            Life::Suspect { incarnation, .. } => {
+            MemberLiveness::Suspect { incarnation, .. } => {
                 update.status == SwimStatus::Suspect && update.incarnation == incarnation
             }
             // Failed and left are final states for a generation.
-            Life::Failed | Life::Left => true,
+            MemberLiveness::Failed | MemberLiveness::Left => true,
             // This node may already have reaped the member. Anti-entropy sync will report it along with how long it has
             // been down.
-            Life::Unknown => update.status == SwimStatus::Down,
-            Life::Other => false,
+            MemberLiveness::Unknown => update.status == SwimStatus::Down,
+            MemberLiveness::OtherGeneration => false,
         };
-        if repeats { Fate::Drop } else { Fate::Keep }
+        if repeats { UpdateDisposition::Drop } else { UpdateDisposition::Keep }
     }
 
     /// Returns true if any generation of the node is a member.
-    pub(super) fn knows(&self, id: &NodeId) -> bool {
+    pub(super) fn contains(&self, id: &NodeId) -> bool {
         self.entries.contains(id)
     }
 
@@ -389,40 +391,40 @@ impl Roster {
 
     /// Returns true if the node is already a member or can be added within the member limit.
     pub(super) fn has_room_for(&self, id: &NodeId) -> bool {
-        !self.is_full() || self.knows(id)
+        !self.is_full() || self.contains(id)
     }
 
     /// Returns the other members that have failed, excluding those that left gracefully.
     pub(super) fn failed(&self, me: NodeId) -> impl Iterator<Item = Peer> {
         let failed =
             self.entries.iter().filter(move |(id, entry)| entry.status == MemberStatus::Failed && **id != me);
-        failed.map(|(id, entry)| entry.place.of(*id))
+        failed.map(|(id, entry)| entry.slot.with_id(*id))
     }
 
     /// Returns the members that are alive or suspect, including this node, in id order.
     pub(super) fn active(&self) -> impl Iterator<Item = Peer> {
         let active = self.entries.iter().filter(|(_, entry)| entry.status.is_active());
-        active.map(|(id, entry)| entry.place.of(*id))
+        active.map(|(id, entry)| entry.slot.with_id(*id))
     }
 
     /// Returns the last direct contact with each node.
-    pub(super) fn contacts(&self) -> impl Iterator<Item = Heard> {
+    pub(super) fn contacts(&self) -> impl Iterator<Item = LastContact> {
         self.heard.values().copied()
     }
 
     /// Returns true if metadata with this stamp is newer than what is stored for `owner`. Always false for this node,
     /// which alone writes its own metadata.
-    pub(super) fn wants(&self, me: NodeId, owner: NodeId, stamp: Stamp) -> bool {
+    pub(super) fn wants_record(&self, me: NodeId, owner: NodeId, stamp: Stamp) -> bool {
         owner != me && self.records.get(&owner).is_none_or(|known| known.stamp() < stamp)
     }
 
     /// Stores metadata records, as far as the quota allows. Each must be newer than the stored one. Their owners need
     /// not be members yet.
-    pub(super) fn keep(&mut self, mut records: Vec<Arc<Record>>) {
+    pub(super) fn store_records(&mut self, mut records: Vec<Arc<Record>>) {
         // Sort so that the newer of two records from the same owner comes last and wins.
         records.sort_unstable_by_key(|record| (record.owner(), record.stamp()));
         records.retain(|record| {
-            self.room.try_take(record, self.records.get(&record.owner()).map(|known| &**known))
+            self.room.try_reserve(record, self.records.get(&record.owner()).map(|known| &**known))
         });
         let owners: Vec<_> = records.iter().map(|record| record.owner()).collect();
         insert_all(&mut self.records, records.into_iter().map(|record| (record.owner(), record)));
@@ -431,17 +433,17 @@ impl Roster {
             if self.proofs.get(&owner).is_some_and(|proof| Some(proof.stamp()) <= newest) {
                 self.proofs.remove(&owner);
             }
-            if self.knows(&owner) {
-                self.note_change(owner);
+            if self.contains(&owner) {
+                self.record_change(owner);
             }
         }
     }
 
     /// Stores this node's own metadata.
-    pub(super) fn keep_own(&mut self, record: Arc<Record>) {
+    pub(super) fn store_own_record(&mut self, record: Arc<Record>) {
         let owner = record.owner();
         self.records.insert(owner, record);
-        self.note_change(owner);
+        self.record_change(owner);
     }
 
     /// Returns a node's metadata record, which includes its version stamp.
@@ -475,8 +477,8 @@ impl Roster {
     }
 
     /// Returns the number of stale entries that incremental updates missed and a full audit found.
-    pub(super) fn overlooked(&self) -> u64 {
-        self.overlooked
+    pub(super) fn stale_entries(&self) -> u64 {
+        self.stale_entries
     }
 
     /// Returns a member's status, or `None` if the node is not a member.
@@ -492,14 +494,14 @@ impl Roster {
     /// Builds the public description of a member. Leaves last contact, round-trip time, reachability and coordinate
     /// unset.
     pub(super) fn describe(&self, id: &NodeId) -> Option<Member> {
-        let Entry { place, status, degraded, since, .. } = *self.entries.get(id)?;
-        let peer = place.of(*id);
+        let MemberTableEntry { slot: place, status, degraded, since, .. } = *self.entries.get(id)?;
+        let peer = place.with_id(*id);
         let metadata = self.record(id).map(|record| Arc::clone(record.metadata()));
         Some(Member {
             id: *id,
             addr: peer.addr(),
             status,
-            metadata: metadata.unwrap_or_else(|| Metadata::nameless(*id).into()),
+            metadata: metadata.unwrap_or_else(|| Metadata::placeholder(*id).into()),
             epoch: peer.epoch(),
             since,
             last_heard: None,
@@ -515,104 +517,108 @@ impl Roster {
 mod tests {
     use super::*;
     use crate::{
-        gossip::fixture::{View, goodbye, peer, record},
+        gossip::fixture::{ClusterFixture, peer, record, signed_leave},
         node::Epoch,
     };
 
     #[test]
-    fn one_question_tells_all_that_is_known_of_a_life() {
-        let mut view = View::of([2, 3, 4]);
+    fn liveness_reports_state_of_each_generation() {
+        let mut view = ClusterFixture::of([2, 3, 4]);
         let begin = view.now;
-        view.wait(Duration::from_secs(1));
+        view.advance(Duration::from_secs(1));
         view.suspect(3, 0);
-        view.roster.note_left(goodbye(4));
+        view.members.record_leave(signed_leave(4));
         view.apply(MemberState::down(peer(4)));
         view.apply(MemberState::down(peer(2)));
-        let state = |peer: Peer| view.roster.state(&peer);
-        assert_eq!(state(peer(1)), Life::Alive { incarnation: 0 }, "this node itself");
-        assert_eq!(state(peer(2)), Life::Failed);
-        assert_eq!(state(peer(2).reborn(Epoch(1), 1)), Life::Other);
-        assert_eq!(state(peer(3)), Life::Suspect { incarnation: 0, since: view.now });
+        let state = |peer: Peer| view.members.liveness(&peer);
+        assert_eq!(state(peer(1)), MemberLiveness::Alive { incarnation: 0 }, "this node itself");
+        assert_eq!(state(peer(2)), MemberLiveness::Failed);
+        assert_eq!(state(peer(2).with_generation(Epoch(1), 1)), MemberLiveness::OtherGeneration);
+        assert_eq!(state(peer(3)), MemberLiveness::Suspect { incarnation: 0, since: view.now });
         assert!(begin < view.now);
-        assert_eq!(state(peer(4)), Life::Left);
-        assert_eq!(state(peer(9)), Life::Unknown);
-        assert_eq!(view.roster.failed(peer(1).id).collect::<Vec<_>>(), [peer(2)]);
+        assert_eq!(state(peer(4)), MemberLiveness::Left);
+        assert_eq!(state(peer(9)), MemberLiveness::Unknown);
+        assert_eq!(view.members.failed(peer(1).id).collect::<Vec<_>>(), [peer(2)]);
     }
 
     #[test]
-    fn an_update_is_kept_dropped_or_weighed_by_what_is_known() {
-        let mut view = View::of([2, 3]);
+    fn classifies_updates_against_known_state() {
+        let mut view = ClusterFixture::of([2, 3]);
         view.suspect(3, 4);
         let fate = |number, incarnation, state| {
-            view.roster.fate(&MemberState::new(peer(number), incarnation, state))
+            view.members.classify_update(&MemberState::new(peer(number), incarnation, state))
         };
-        assert_eq!(fate(2, 0, SwimStatus::Alive), Fate::Drop);
-        assert_eq!(fate(2, 1, SwimStatus::Alive), Fate::Keep);
-        assert_eq!(fate(2, 0, SwimStatus::Suspect), Fate::Keep);
-        assert_eq!(fate(3, 4, SwimStatus::Suspect), Fate::Drop);
-        assert_eq!(fate(3, 5, SwimStatus::Alive), Fate::Keep, "it refutes");
-        assert_eq!(fate(3, 4, SwimStatus::Down), Fate::Verdict);
-        assert_eq!(fate(9, 0, SwimStatus::Alive), Fate::Keep, "of a stranger the engine is told");
+        assert_eq!(fate(2, 0, SwimStatus::Alive), UpdateDisposition::Drop);
+        assert_eq!(fate(2, 1, SwimStatus::Alive), UpdateDisposition::Keep);
+        assert_eq!(fate(2, 0, SwimStatus::Suspect), UpdateDisposition::Keep);
+        assert_eq!(fate(3, 4, SwimStatus::Suspect), UpdateDisposition::Drop);
+        assert_eq!(fate(3, 5, SwimStatus::Alive), UpdateDisposition::Keep, "it refutes");
+        assert_eq!(fate(3, 4, SwimStatus::Down), UpdateDisposition::Declaration);
+        assert_eq!(
+            fate(9, 0, SwimStatus::Alive),
+            UpdateDisposition::Keep,
+            "of a stranger the engine is told"
+        );
         assert_eq!(
             fate(9, 0, SwimStatus::Down),
-            Fate::Drop,
+            UpdateDisposition::Drop,
             "unless it is gone: comparisons say for how long"
         );
     }
 
     #[test]
-    fn each_life_that_is_down_is_told_with_the_time_for_which_it_has_been_so() {
-        let mut view = View::of([2, 3]);
+    fn reports_how_long_failed_member_has_been_absent() {
+        let mut view = ClusterFixture::of([2, 3]);
         view.apply(MemberState::down(peer(2)));
-        view.wait(Duration::from_secs(7));
+        view.advance(Duration::from_secs(7));
         // foca also lists this node's earlier generations, which are not in the view.
-        let told = [peer(1), peer(2)].map(|life| (life.id, view.roster.away_for(&life, view.now)));
+        let told = [peer(1), peer(2)].map(|life| (life.id, view.members.absent_for(&life, view.now)));
         assert_eq!(told, [(peer(1).id, Duration::ZERO), (peer(2).id, Duration::from_secs(7))]);
     }
 
     #[test]
-    fn two_views_with_the_same_entries_have_one_digest_however_they_came_about() {
-        let (mut a, mut b) = (View::of([2, 3, 4]), View::of([4, 2]));
-        assert_ne!(a.roster.digest(), b.roster.digest());
+    fn digest_is_independent_of_update_order_and_suspicions() {
+        let (mut a, mut b) = (ClusterFixture::of([2, 3, 4]), ClusterFixture::of([4, 2]));
+        assert_ne!(a.members.digest(), b.members.digest());
         b.apply(MemberState::alive(peer(3)));
-        assert_eq!(a.roster.digest(), b.roster.digest());
+        assert_eq!(a.members.digest(), b.members.digest());
         for view in [&mut a, &mut b] {
-            view.roster.keep(vec![record(2, 1)]);
+            view.members.store_records(vec![record(2, 1)]);
         }
-        assert_eq!(a.roster.digest(), b.roster.digest());
+        assert_eq!(a.members.digest(), b.members.digest());
         a.suspect(3, 0);
-        assert_eq!(a.roster.digest(), b.roster.digest(), "suspicions come and go");
-        a.roster.keep(vec![record(2, 2)]);
-        assert_ne!(a.roster.digest(), b.roster.digest());
+        assert_eq!(a.members.digest(), b.members.digest(), "suspicions come and go");
+        a.members.store_records(vec![record(2, 2)]);
+        assert_ne!(a.members.digest(), b.members.digest());
     }
 
     #[test]
-    fn readers_are_told_of_each_change_once_and_an_audit_finds_what_was_overlooked() {
-        let mut view = View::of([2]);
-        while view.roster.poll_change().is_some() {}
-        let index = view.roster.index();
+    fn changes_are_reported_once_and_audit_finds_stale_entries() {
+        let mut view = ClusterFixture::of([2]);
+        while view.members.poll_change().is_some() {}
+        let index = view.members.index();
         view.suspect(2, 0);
-        assert_eq!((view.roster.poll_change(), view.roster.poll_change()), (Some(peer(2).id), None));
-        assert!(view.roster.index() > index);
-        let audit = |view: &mut View| {
-            view.roster.audit(&view.engine, MemberStatus::Alive, view.now);
-            view.roster.overlooked()
+        assert_eq!((view.members.poll_change(), view.members.poll_change()), (Some(peer(2).id), None));
+        assert!(view.members.index() > index);
+        let audit = |view: &mut ClusterFixture| {
+            view.members.audit(&view.swim, MemberStatus::Alive, view.now);
+            view.members.stale_entries()
         };
         assert_eq!(audit(&mut view), 0);
-        view.engine.apply(MemberState::alive(peer(3)), crate::gossip::action::Telling::Quiet);
-        let _unread = view.engine.take_touched();
+        view.swim.apply(MemberState::alive(peer(3)), crate::gossip::action::Dissemination::LocalOnly);
+        let _unread = view.swim.take_touched();
         assert_eq!((audit(&mut view), audit(&mut view)), (1, 1));
     }
 
     #[test]
-    fn metadata_and_goodbyes_of_strangers_are_kept_until_they_are_many() {
-        let mut view = View::of([2]);
-        view.roster.note_left(goodbye(2));
+    fn leave_messages_of_non_members_are_pruned_at_limit() {
+        let mut view = ClusterFixture::of([2]);
+        view.members.record_leave(signed_leave(2));
         for number in 101..=200 {
-            view.roster.note_left(goodbye(number));
-            view.roster.bound_hearsay();
+            view.members.record_leave(signed_leave(number));
+            view.members.prune_non_members();
         }
-        assert!(view.roster.left().count() <= 2 * 2 + HEARSAY);
-        assert!(view.roster.has_left(&peer(2)), "it is a member");
+        assert!(view.members.left().count() <= 2 * 2 + MIN_NON_MEMBERS);
+        assert!(view.members.has_left(&peer(2)), "it is a member");
     }
 }

@@ -11,13 +11,13 @@ use bytes::{Buf, BufMut};
 use super::{
     echoes::is_echo_or_cookie,
     metadata::MAX_RUMOUR,
-    peer::{Peer, PeerError, get_life, get_peer, put_life, put_peer},
-    record::{Claimed, DIGEST_LEN, Goodbye, LifeProof, Reader, Record, Stamp},
+    peer::{Peer, PeerError, get_generation, get_peer, put_generation, put_peer},
+    record::{DIGEST_LEN, GenerationProof, LeaveMessage, Record, RecordVerifier, Stamp, UnverifiedProof},
 };
 use crate::{
     membership::{Coordinate, ImpossibleCoordinate},
     node::{Epoch, NodeId},
-    signing::Seal,
+    signing::SignatureWithKey,
 };
 
 /// An item piggybacked on a SWIM message: a rumour or a point-to-point item.
@@ -27,9 +27,9 @@ pub(super) enum Rumour {
     Metadata(Peer, Arc<Record>),
     /// A notice of new metadata that is too large to gossip and must be fetched over TCP. It still proves the node's
     /// generation.
-    Announced(Peer, Box<LifeProof>),
+    Announced(Peer, Box<GenerationProof>),
     /// A signed leave message.
-    Left(Box<Goodbye>),
+    Left(Box<LeaveMessage>),
     /// A report that one node suspects another.
     Accused(Accusation),
     /// A notice that one side of a healed partition is yielding to the other and rejoining.
@@ -86,8 +86,8 @@ impl Rumour {
     pub(super) fn epoch(&self) -> Epoch {
         match self {
             Self::Metadata(owner, record) => owner.epoch().max(record.stamp().epoch),
-            Self::Announced(owner, life) => owner.epoch().max(life.stamp().epoch),
-            Self::Left(goodbye) => goodbye.life().epoch(),
+            Self::Announced(owner, generation) => owner.epoch().max(generation.stamp().epoch),
+            Self::Left(leave) => leave.peer().epoch(),
             Self::Coordinate(peer, _) => peer.epoch(),
             Self::Accused(said) => said.accused.epoch(),
             Self::Healed { who, there } => who.epoch().max(there.epoch()),
@@ -101,32 +101,32 @@ impl Rumour {
         let mut out = vec![self.kind()];
         match self {
             Self::Metadata(owner, record) => {
-                put_claimed(owner, &record.life().claimed(), &mut out);
+                put_proof(owner, &record.life().claimed(), &mut out);
                 match self.kind() {
                     METADATA => out.put_slice(record.bytes()),
                     _ => out.put_slice(&record.life().claimed().digest),
                 }
             }
-            Self::Announced(owner, life) => {
-                put_claimed(owner, &life.claimed(), &mut out);
-                out.put_slice(&life.claimed().digest);
+            Self::Announced(owner, generation) => {
+                put_proof(owner, &generation.claimed(), &mut out);
+                out.put_slice(&generation.claimed().digest);
             }
-            Self::Left(goodbye) => {
-                put_life(goodbye.life(), &mut out);
-                out.put_slice(&goodbye.seal().to_bytes());
+            Self::Left(leave) => {
+                put_generation(leave.peer(), &mut out);
+                out.put_slice(&leave.seal().to_bytes());
             }
             Self::Accused(Accusation { from, accused, incarnation, evidence }) => {
                 out.put_slice(from.as_bytes());
-                put_life(accused, &mut out);
+                put_generation(accused, &mut out);
                 out.put_u16(*incarnation);
                 out.put_u8(u8::from(*evidence == Evidence::Refused));
             }
             Self::Healed { who, there } => {
-                put_life(who, &mut out);
+                put_generation(who, &mut out);
                 put_peer(there, &mut out);
             }
             Self::Check { accused, incarnation, .. } => {
-                put_life(accused, &mut out);
+                put_generation(accused, &mut out);
                 out.put_u16(*incarnation);
             }
             Self::Nack(number) => out.put_u8(*number),
@@ -151,20 +151,27 @@ impl Rumour {
 }
 
 /// Encodes a generation proof without its metadata digest.
-fn put_claimed(owner: &Peer, claimed: &Claimed, out: &mut Vec<u8>) {
-    put_peer(&owner.reborn(claimed.stamp.epoch, owner.bump()), out);
+fn put_proof(owner: &Peer, claimed: &UnverifiedProof, out: &mut Vec<u8>) {
+    put_peer(&owner.with_generation(claimed.stamp.epoch, owner.bump()), out);
     out.put_u32(claimed.stamp.version);
     out.put_u64(claimed.instance);
     out.put_slice(&claimed.seal.to_bytes());
 }
 
-/// Decodes the output of `put_claimed`, leaving the digest zeroed.
-fn get_claimed(bytes: &mut &[u8]) -> Result<(Peer, Claimed), PeerError> {
+/// Decodes the output of `put_proof`, leaving the digest zeroed.
+fn get_proof(bytes: &mut &[u8]) -> Result<(Peer, UnverifiedProof), PeerError> {
     let (owner, stamp) = get_stamp(bytes)?;
     let (instance, seal) = (bytes.try_get_u64()?, get_seal(bytes)?);
     Ok((
         owner,
-        Claimed { owner: owner.id, addr: owner.addr(), stamp, instance, digest: [0; DIGEST_LEN], seal },
+        UnverifiedProof {
+            owner: owner.id,
+            addr: owner.addr(),
+            stamp,
+            instance,
+            digest: [0; DIGEST_LEN],
+            seal,
+        },
     ))
 }
 
@@ -172,7 +179,7 @@ fn read_accusation(mut bytes: &[u8]) -> Result<Accusation, RumourError> {
     let mut from = [0; NodeId::LEN];
     bytes.try_copy_to_slice(&mut from).map_err(PeerError::from)?;
     let from = NodeId::try_from(from).map_err(|_| PeerError::Invalid("nil id"))?;
-    let accused = get_life(&mut bytes)?;
+    let accused = get_generation(&mut bytes)?;
     let incarnation = bytes.try_get_u16().map_err(PeerError::from)?;
     let refused = bytes.try_get_u8().map_err(PeerError::from)? != 0;
     let evidence = if refused { Evidence::Refused } else { Evidence::Silent };
@@ -186,30 +193,30 @@ fn get_stamp(bytes: &mut &[u8]) -> Result<(Peer, Stamp), PeerError> {
 }
 
 /// Decodes one item received from `sender`, verifying its signature if it has one.
-pub(super) fn read(mut bytes: &[u8], sender: &Peer, reader: &Reader) -> Result<Rumour, RumourError> {
+pub(super) fn read(mut bytes: &[u8], sender: &Peer, reader: &RecordVerifier) -> Result<Rumour, RumourError> {
     match bytes.try_get_u8().map_err(PeerError::from)? {
         METADATA => {
-            let (owner, claimed) = get_claimed(&mut bytes)?;
+            let (owner, claimed) = get_proof(&mut bytes)?;
             Ok(Rumour::Metadata(owner, reader.read(claimed, bytes)?))
         }
         ANNOUNCED => {
-            let (owner, mut claimed) = get_claimed(&mut bytes)?;
+            let (owner, mut claimed) = get_proof(&mut bytes)?;
             bytes.try_copy_to_slice(&mut claimed.digest).map_err(PeerError::from)?;
-            Ok(Rumour::Announced(owner, reader.life(claimed)?.into()))
+            Ok(Rumour::Announced(owner, reader.verify_proof(claimed)?.into()))
         }
         LEFT => {
-            let life = get_life(&mut bytes)?;
-            let goodbye = reader.goodbye(life, get_seal(&mut bytes)?).ok_or(RumourError::Forged)?;
-            Ok(Rumour::Left(goodbye.into()))
+            let life = get_generation(&mut bytes)?;
+            let leave = reader.verify_leave(life, get_seal(&mut bytes)?).ok_or(RumourError::Forged)?;
+            Ok(Rumour::Left(leave.into()))
         }
         ACCUSED => Ok(Rumour::Accused(read_accusation(bytes)?)),
         CHECK => {
-            let accused = get_life(&mut bytes)?;
+            let accused = get_generation(&mut bytes)?;
             let incarnation = bytes.try_get_u16().map_err(PeerError::from)?;
             Ok(Rumour::Check { asker: *sender, accused, incarnation })
         }
         HEALED => {
-            let who = get_life(&mut bytes)?;
+            let who = get_generation(&mut bytes)?;
             Ok(Rumour::Healed { who, there: get_peer(&mut bytes)? })
         }
         NACK => Ok(Rumour::Nack(bytes.try_get_u8().map_err(PeerError::from)?)),
@@ -223,43 +230,43 @@ pub(super) fn read(mut bytes: &[u8], sender: &Peer, reader: &Reader) -> Result<R
 }
 
 /// Returns the unverified owner and version in a metadata rumour or announcement, or `None` for any other item.
-pub(super) fn proof_in(mut bytes: &[u8]) -> Option<(Peer, Stamp)> {
+pub(super) fn peek_proof(mut bytes: &[u8]) -> Option<(Peer, Stamp)> {
     let is_proof = matches!(bytes.try_get_u8().ok()?, METADATA | ANNOUNCED);
     get_stamp(&mut bytes).ok().filter(|_| is_proof)
 }
 
 /// Decodes only a rumour's subject and version, for deduplication. Returns `None` for a point-to-point item.
-fn read_topic(mut bytes: &[u8]) -> Result<Option<Topic>, RumourError> {
-    let topic = |id, subject, stamp| Ok(Some(Topic { about: (id, subject), stamp }));
+fn read_topic(mut bytes: &[u8]) -> Result<Option<RumourKey>, RumourError> {
+    let topic = |id, subject, stamp| Ok(Some(RumourKey { about: (id, subject), stamp }));
     match bytes.try_get_u8().map_err(PeerError::from)? {
         METADATA | ANNOUNCED => {
             let (owner, stamp) = get_stamp(&mut bytes)?;
-            topic(owner.id, Subject::Metadata, stamp)
+            topic(owner.id, RumourSubject::Metadata, stamp)
         }
         LEFT => {
-            let life = get_life(&mut bytes)?;
-            topic(life.id, Subject::Goodbye, Stamp { epoch: life.epoch(), version: life.bump().into() })
+            let life = get_generation(&mut bytes)?;
+            topic(life.id, RumourSubject::Leave, Stamp { epoch: life.epoch(), version: life.bump().into() })
         }
         ACCUSED => {
             let Accusation { from, accused, incarnation, evidence } = read_accusation(bytes)?;
             let version = (u32::from(accused.bump()) << 16 | u32::from(incarnation)) << 1;
             let worse = u32::from(evidence == Evidence::Refused);
             let stamp = Stamp { epoch: accused.epoch(), version: version | worse };
-            topic(accused.id, Subject::Accused(from), stamp)
+            topic(accused.id, RumourSubject::Accused(from), stamp)
         }
         HEALED => {
-            let who = get_life(&mut bytes)?;
-            topic(who.id, Subject::Healed, Stamp { epoch: who.epoch(), version: who.bump().into() })
+            let who = get_generation(&mut bytes)?;
+            topic(who.id, RumourSubject::Healed, Stamp { epoch: who.epoch(), version: who.bump().into() })
         }
         CHECK | NACK | COORDINATE => Ok(None),
         kind => Err(RumourError::Kind(kind)),
     }
 }
 
-fn get_seal(bytes: &mut &[u8]) -> Result<Seal, PeerError> {
-    let mut seal = [0; Seal::LEN];
+fn get_seal(bytes: &mut &[u8]) -> Result<SignatureWithKey, PeerError> {
+    let mut seal = [0; SignatureWithKey::LEN];
     bytes.try_copy_to_slice(&mut seal)?;
-    Ok(Seal::from_bytes(&seal))
+    Ok(SignatureWithKey::from_bytes(&seal))
 }
 
 /// The reason why a rumour was rejected.
@@ -284,21 +291,21 @@ pub(super) enum RumourError {
 
 /// A rumour's subject and version. A newer rumour replaces a queued one with the same subject.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Topic {
-    about: (NodeId, Subject),
+pub(super) struct RumourKey {
+    about: (NodeId, RumourSubject),
     stamp: Stamp,
 }
 
 /// The kind of statement that a rumour makes about a node. Accusations are tracked per accuser.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Subject {
+enum RumourSubject {
     Metadata,
-    Goodbye,
+    Leave,
     Accused(NodeId),
     Healed,
 }
 
-impl Topic {
+impl RumourKey {
     /// Returns true if a rumour on this topic replaces a queued rumour on `other`.
     pub(super) fn replaces(&self, other: &Self) -> bool {
         self.about == other.about && self.stamp >= other.stamp
@@ -312,41 +319,43 @@ const MAX_TOPICS: usize = 65_536;
 /// The SWIM engine's broadcast handler. It filters out duplicate rumours and queues new ones for the state machine,
 /// which decides what to forward.
 #[derive(Debug)]
-pub(super) struct Rumours {
+pub(super) struct RumourHandler {
     /// Newest metadata version seen for each node. Stored separately because every member has one.
     newest_metadata: BTreeMap<NodeId, Stamp>,
     /// Newest version seen for every other topic.
-    newest: BTreeMap<(NodeId, Subject), Stamp>,
-    heard: mpsc::SyncSender<Rumour>,
-    reader: Reader,
+    newest: BTreeMap<(NodeId, RumourSubject), Stamp>,
+    received: mpsc::SyncSender<Rumour>,
+    reader: RecordVerifier,
 }
 
 /// Capacity of the queue of received rumours, which is drained after each datagram. A datagram holds at most four dozen
 /// leave messages, the shortest forwarded rumour. The queue is preallocated, at 104 bytes per slot.
 const MAX_PENDING: usize = 64;
 
-impl Rumours {
+impl RumourHandler {
     /// Creates the handler and the receiver that yields new rumours.
-    pub(super) fn new(reader: Reader) -> (Self, mpsc::Receiver<Rumour>) {
+    pub(super) fn new(reader: RecordVerifier) -> (Self, mpsc::Receiver<Rumour>) {
         let (heard, pending) = mpsc::sync_channel(MAX_PENDING);
-        (Self { heard, reader, newest_metadata: BTreeMap::new(), newest: BTreeMap::new() }, pending)
+        (Self { received: heard, reader, newest_metadata: BTreeMap::new(), newest: BTreeMap::new() }, pending)
     }
 
-    fn newest(&self, (node, subject): (NodeId, Subject)) -> Option<&Stamp> {
+    fn newest(&self, (node, subject): (NodeId, RumourSubject)) -> Option<&Stamp> {
         match subject {
-            Subject::Metadata => self.newest_metadata.get(&node),
-            Subject::Goodbye | Subject::Accused(_) | Subject::Healed => self.newest.get(&(node, subject)),
+            RumourSubject::Metadata => self.newest_metadata.get(&node),
+            RumourSubject::Leave | RumourSubject::Accused(_) | RumourSubject::Healed => {
+                self.newest.get(&(node, subject))
+            }
         }
     }
 
-    fn remember(&mut self, (node, subject): (NodeId, Subject), stamp: Stamp) {
+    fn remember(&mut self, (node, subject): (NodeId, RumourSubject), stamp: Stamp) {
         if self.newest.len() + self.newest_metadata.len() >= MAX_TOPICS {
             self.newest.clear();
             self.newest_metadata.clear();
         }
         match subject {
-            Subject::Metadata => self.newest_metadata.insert(node, stamp),
-            Subject::Goodbye | Subject::Accused(_) | Subject::Healed => {
+            RumourSubject::Metadata => self.newest_metadata.insert(node, stamp),
+            RumourSubject::Leave | RumourSubject::Accused(_) | RumourSubject::Healed => {
                 self.newest.insert((node, subject), stamp)
             }
         };
@@ -359,7 +368,7 @@ impl Rumours {
         &mut self,
         bytes: &[u8],
         sender: Option<&Peer>,
-    ) -> Result<Option<Topic>, RumourError> {
+    ) -> Result<Option<RumourKey>, RumourError> {
         if is_echo_or_cookie(bytes) {
             return Ok(None);
         }
@@ -370,12 +379,13 @@ impl Rumours {
             return Ok(topic);
         };
         // Check for duplicates first: most rumours are repeats, and decoding them would dominate the cost.
-        let repeats = |topic: &Topic| self.newest(topic.about).is_some_and(|newest| *newest >= topic.stamp);
+        let repeats =
+            |topic: &RumourKey| self.newest(topic.about).is_some_and(|newest| *newest >= topic.stamp);
         if topic.as_ref().is_some_and(repeats) {
             return Ok(None);
         }
         // If the queue is full, drop the rumour, as the network might have done.
-        let is_heard = self.heard.try_send(read(bytes, sender, &self.reader)?).is_ok();
+        let is_heard = self.received.try_send(read(bytes, sender, &self.reader)?).is_ok();
         topic.iter().filter(|_| is_heard).for_each(|topic| self.remember(topic.about, topic.stamp));
         Ok(None)
     }

@@ -5,22 +5,22 @@ use std::{collections::VecDeque, net::SocketAddr, time::Instant};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::{
-    action::Agenda,
-    clock::Clock,
-    comparing::Comparing,
+    action::ActionQueue,
+    clock::GossipTimers,
+    comparing::AntiEntropy,
     coordinates::Coordinates,
     detector::Detector,
-    horizon::Horizon,
-    joining::Joining,
-    keyrings::Keyrings,
+    horizon::EpochLimit,
+    joining::JoinState,
+    keyrings::KeyringRpc,
     link::Link,
-    own::Own,
-    partition::Partition,
-    parts::{Parts, Phase},
+    own::LocalKey,
+    partition::PartitionHealer,
+    parts::{GossipComponents, GossipPhase},
     peer::Peer,
-    record::{ReadRecord, Reader},
-    roster::Roster,
-    swim::foca_adapter::Engine,
+    record::{ReadRecord, RecordVerifier},
+    roster::MemberTable,
+    swim::foca_adapter::FocaAdapter,
     timing::Timing,
 };
 use crate::{
@@ -60,31 +60,36 @@ pub struct Settings {
 
 impl Settings {
     /// Builds the components, and returns them with this node's metadata, which has not been published yet.
-    pub(super) fn assemble(self, now: Instant) -> (Box<Parts>, Metadata) {
+    pub(super) fn assemble(self, now: Instant) -> (Box<GossipComponents>, Metadata) {
         let me = Peer::new(self.key.id(), self.addr, self.epoch, 0);
         let Self { cluster, timing, key, former, metadata, cached, encryption, read_record, seed, .. } = self;
         let mut rng = StdRng::seed_from_u64(seed);
         let engine_rng = StdRng::seed_from_u64(rng.random());
-        let own = Own::new(key, cluster.clone(), rng.random(), former);
+        let own = LocalKey::new(key, cluster.clone(), rng.random(), former);
         let secret = StdRng::seed_from_u64(seed.rotate_left(1)).random();
-        let parts = Box::new(Parts {
-            engine: Engine::new(me, &timing, engine_rng, Reader::new(cluster.clone(), read_record)),
-            roster: Roster::new(me.id),
+        let components = Box::new(GossipComponents {
+            swim: FocaAdapter::new(
+                me,
+                &timing,
+                engine_rng,
+                RecordVerifier::new(cluster.clone(), read_record),
+            ),
+            members: MemberTable::new(me.id),
             detector: Detector::default(),
-            partition: Partition::default(),
-            joining: Joining::new(me.addr(), cached),
-            comparing: Comparing::new(&timing),
+            partition: PartitionHealer::default(),
+            joining: JoinState::new(me.addr(), cached),
+            anti_entropy: AntiEntropy::new(&timing),
             link: Link::new(Wire::new(cluster, encryption), secret),
-            keyrings: Keyrings::default(),
-            clock: Clock::new(rng, now),
+            keyring_rpc: KeyringRpc::default(),
+            timers: GossipTimers::new(rng, now),
             coordinates: Coordinates::new(StdRng::seed_from_u64(!seed)),
-            own,
-            horizon: Horizon::new(me.epoch(), now),
-            agenda: Agenda::default(),
+            local_key: own,
+            epoch_limit: EpochLimit::new(me.epoch(), now),
+            actions: ActionQueue::default(),
             timing,
-            phase: Phase::Running,
+            phase: GossipPhase::Running,
             events: VecDeque::new(),
         });
-        (parts, metadata)
+        (components, metadata)
     }
 }

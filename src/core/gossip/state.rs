@@ -8,13 +8,13 @@ use std::{sync::Arc, time::Duration};
 use minicbor::{Decode, Encode, bytes::ByteVec};
 use sha2::{Digest as _, Sha256};
 
-use self::records::Records;
+use self::records::LazyRecords;
 use super::{
-    challenge::{Challenge, Proof},
+    challenge::{Challenge, ChallengeProof},
     frame::FrameError,
     key_frames::{KeyReply, KeyRequest},
-    peer::{Peer, get_life, get_peer, put_life, put_peer},
-    record::{Claimed, Goodbye, Reader, Record, Stamp},
+    peer::{Peer, get_generation, get_peer, put_generation, put_peer},
+    record::{LeaveMessage, Record, RecordVerifier, Stamp, UnverifiedProof},
     swim::{
         codec::{get_member, put_member},
         member::{MemberState, SwimStatus},
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     node::{Epoch, NodeId},
-    signing::Seal,
+    signing::SignatureWithKey,
 };
 
 /// A request sent over TCP. Fields and variants are numbered, and unknown fields are skipped. New numbers may be added,
@@ -34,16 +34,16 @@ pub(super) enum Request {
     Exchange(#[n(0)] EncodedState),
     /// The digest of the sender's state. If the receiver's digest differs, it replies with the hashes of its entries.
     #[n(1)]
-    Compare(#[n(0)] u64),
+    SyncDigest(#[n(0)] u64),
     /// A bootstrap message, signed by the sender for this receiver. Any answer is sent as a separate request.
     #[n(2)]
-    Founding(#[n(0)] Seal, #[n(1)] ByteVec),
+    Bootstrap(#[n(0)] SignatureWithKey, #[n(1)] ByteVec),
     /// A SWIM message sent over TCP, as a fallback for a ping that UDP may have lost.
     #[n(3)]
     Swim(#[n(0)] ByteVec),
     /// The entries that the receiver lacks, and the hashes of the entries that the sender wants in return.
     #[n(4)]
-    Trade(#[n(0)] EncodedState, #[n(1)] ByteVec),
+    SyncEntries(#[n(0)] EncodedState, #[n(1)] ByteVec),
     /// A request to list or change the receiver's gossip encryption keys.
     #[n(5)]
     Keys(#[n(0)] KeyRequest),
@@ -52,8 +52,9 @@ pub(super) enum Request {
     Challenge(#[n(0)] Challenge),
 }
 
-/// The error message for a `Reply::Silent` response.
-pub(super) const SILENT: &str = "the agent there is leaving, or has stopped because of a duplicate node id";
+/// The error message for a `Reply::Declined` response.
+pub(super) const DECLINED_ERROR: &str =
+    "the agent there is leaving, or has stopped because of a duplicate node id";
 
 /// Reply to a request. Number 8 is defined in `protocol`.
 #[derive(Debug, Encode, Decode)]
@@ -66,13 +67,13 @@ pub(super) enum Reply {
     Same,
     /// The responder is leaving, or has stopped because of a duplicate node id, and declines the request.
     #[n(2)]
-    Silent,
+    Declined,
     /// An acknowledgement that a bootstrap message has arrived.
     #[n(3)]
-    Taken,
+    Ack,
     /// The SWIM engine's responses, encoded as datagrams.
     #[n(4)]
-    Swim(#[n(0)] Enclosed),
+    Swim(#[n(0)] EmbeddedDatagrams),
     /// The digests differ. Holds the hashes of the responder's entries.
     #[n(5)]
     Differ(#[n(0)] ByteVec),
@@ -81,18 +82,18 @@ pub(super) enum Reply {
     Keys(#[n(0)] KeyReply),
     /// The signed response to a challenge.
     #[n(7)]
-    Proof(#[n(0)] Proof),
+    Proof(#[n(0)] ChallengeProof),
 }
 
 /// Datagrams embedded in a reply. Decoding limits their number: one message causes only a few, and a long list of empty
 /// ones would take many times its encoded size in memory.
 #[derive(Debug, Default)]
-pub(super) struct Enclosed(pub(super) Vec<ByteVec>);
+pub(super) struct EmbeddedDatagrams(pub(super) Vec<ByteVec>);
 
 /// Maximum number of datagrams embedded in a reply.
-const MAX_ENCLOSED: usize = 64;
+const MAX_EMBEDDED: usize = 64;
 
-impl<C> Encode<C> for Enclosed {
+impl<C> Encode<C> for EmbeddedDatagrams {
     fn encode<W: minicbor::encode::Write>(
         &self,
         e: &mut minicbor::Encoder<W>,
@@ -102,23 +103,23 @@ impl<C> Encode<C> for Enclosed {
     }
 }
 
-impl<'b, C> Decode<'b, C> for Enclosed {
+impl<'b, C> Decode<'b, C> for EmbeddedDatagrams {
     fn decode(d: &mut minicbor::Decoder<'b>, context: &mut C) -> Result<Self, minicbor::decode::Error> {
-        read_list(d, context, MAX_ENCLOSED, "too many datagrams").map(Self)
+        read_list(d, context, MAX_EMBEDDED, "too many datagrams").map(Self)
     }
 }
 
-/// Decodes a list, and fails if it has more than `most` items. The limit bounds memory, because items may expand when
+/// Decodes a list, and fails if it has more than `max` items. The limit bounds memory, because items may expand when
 /// decoded, and the time spent in one event-loop iteration.
 fn read_list<'b, C, T: Decode<'b, C>>(
     d: &mut minicbor::Decoder<'b>,
     context: &mut C,
-    most: usize,
+    max: usize,
     too_many: &'static str,
 ) -> Result<Vec<T>, minicbor::decode::Error> {
     let mut items = Vec::new();
     for item in d.array_iter_with(context)? {
-        if items.len() == most {
+        if items.len() == max {
             return Err(minicbor::decode::Error::message(too_many));
         }
         items.push(item?);
@@ -130,17 +131,17 @@ fn read_list<'b, C, T: Decode<'b, C>>(
 pub(super) const MAX_MEMBERS: usize = 16_384;
 /// Limits on a received state: the number of members, and the combined number of leave messages and metadata records.
 /// The latter allows for every member plus twice as many non-members.
-const MAX_TOLD: usize = MAX_MEMBERS;
-const MAX_HEARSAY_TOLD: usize = 3 * MAX_MEMBERS;
+const MAX_STATE_MEMBERS: usize = MAX_MEMBERS;
+const MAX_STATE_STATEMENTS: usize = 3 * MAX_MEMBERS;
 /// Maximum number of signatures verified per frame, at most half of them for leave messages. At 50 µs each, that is a
 /// third of the 20 ms allowed for one event-loop iteration. Later syncs deliver the rest of a larger state.
 pub(super) const MAX_VERIFIED: usize = 128;
 /// Maximum number of entries requested or sent in one batch. It is below the signature limit because most entries have
 /// one signature, but a few also have a signed leave message.
-pub(super) const MAX_TOLD_AT_ONCE: usize = 4 * MAX_VERIFIED / 5;
+pub(super) const MAX_BATCH_ENTRIES: usize = 4 * MAX_VERIFIED / 5;
 /// Number of state bytes that take as long to decode as one signature takes to verify. The largest frame leaves time
 /// for a quarter of the signature limit.
-const BYTES_A_SIGNATURE: usize = 40 << 10;
+const BYTES_PER_SIGNATURE: usize = 40 << 10;
 
 /// The wire format of a node's state. Members and leave messages are each packed into one byte string in their datagram
 /// layout, so that a frame cannot expand to many times its size when decoded.
@@ -154,12 +155,12 @@ pub(super) struct EncodedState {
     #[n(2)]
     left: ByteVec,
     #[n(3)]
-    records: Records,
+    records: LazyRecords,
     #[n(4)]
-    standing: Option<Standing>,
+    strength: Option<SideStrength>,
     /// For each entry of `members` that is down, the number of seconds that it has been down, in four bytes.
     #[n(5)]
-    away: Option<ByteVec>,
+    absences: Option<ByteVec>,
     /// True if the sender has more metadata records than it included.
     #[n(6)]
     is_partial: Option<bool>,
@@ -167,25 +168,25 @@ pub(super) struct EncodedState {
 
 /// The strength of a node's side of a possible partition, used to decide which side yields.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(super) struct Standing {
+pub(super) struct SideStrength {
     #[n(0)]
-    pub(super) majority: Majority,
+    pub(super) majority: QuorumConfidence,
     /// Number of members that the node has recently heard from, including itself.
     #[n(1)]
-    pub(super) heard: u32,
+    pub(super) recent_contacts: u32,
 }
 
 /// A node's confidence that a quorum of the bootstrapped cluster's voters is on its side of a partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
-pub(super) enum Majority {
+pub(super) enum QuorumConfidence {
     /// This side has no quorum, or no cluster has been bootstrapped.
     #[default]
     #[n(0)]
     No,
     /// A quorum of voters is listed as alive, but too few have been heard from recently.
     #[n(1)]
-    Perhaps,
+    Possible,
     /// The node has recently heard from a quorum of voters.
     #[n(2)]
     Certain,
@@ -199,38 +200,38 @@ pub(super) struct SharedState {
     /// The members in the sender's SWIM engine, including failed ones.
     pub(super) members: Vec<MemberState>,
     /// The signed leave messages that the sender knows.
-    pub(super) left: Vec<Goodbye>,
+    pub(super) left: Vec<LeaveMessage>,
     /// The metadata records that the sender knows, including its own.
     pub(super) records: Vec<Arc<Record>>,
     /// The strength of the sender's side of a possible partition.
-    pub(super) standing: Standing,
+    pub(super) strength: SideStrength,
     /// The time for which each failed or departed member has been absent.
-    pub(super) away: Vec<(NodeId, Duration)>,
+    pub(super) absences: Vec<(NodeId, Duration)>,
     /// True if the sender omitted records, or if decoding skipped some because of the signature limit.
     pub(super) is_partial: bool,
 }
 
 impl SharedState {
     /// Removes the entries whose epoch fails `is_believed`. Returns `None` if the sender's own epoch fails.
-    pub(super) fn believed(mut self, is_believed: impl Fn(Epoch) -> bool) -> Option<Self> {
+    pub(super) fn retain_plausible(mut self, is_believed: impl Fn(Epoch) -> bool) -> Option<Self> {
         self.members.retain(|member| is_believed(member.peer.epoch()));
-        self.left.retain(|goodbye| is_believed(goodbye.life().epoch()));
+        self.left.retain(|leave| is_believed(leave.peer().epoch()));
         self.records.retain(|record| is_believed(record.stamp().epoch));
         is_believed(self.sender.epoch()).then_some(self)
     }
 
     /// Limits the metadata records to one batch, which the node `reader` has time to verify. Keeps the sender's and the
     /// reader's own records, then others from an offset derived from the reader's id.
-    pub(super) fn for_reader(self, reader: NodeId) -> Self {
-        if self.records.len() <= MAX_TOLD_AT_ONCE {
+    pub(super) fn limit_for(self, reader: NodeId) -> Self {
+        if self.records.len() <= MAX_BATCH_ENTRIES {
             return self;
         }
         let is_of_both = |record: &Arc<Record>| [self.sender.id, reader].contains(&record.owner());
         let (mut records, mut others): (Vec<_>, Vec<_>) = self.records.into_iter().partition(is_of_both);
-        let first = place_of(reader).checked_rem(others.len() as u64).unwrap_or_default();
+        let first = start_offset(reader).checked_rem(others.len() as u64).unwrap_or_default();
         others.rotate_left(usize::try_from(first).unwrap_or_default());
         records.extend(others);
-        records.truncate(MAX_TOLD_AT_ONCE);
+        records.truncate(MAX_BATCH_ENTRIES);
         Self { records, is_partial: true, ..self }
     }
 
@@ -240,17 +241,19 @@ impl SharedState {
         for member in &self.members {
             put_member(member, &mut members);
         }
-        for goodbye in &self.left {
-            put_life(goodbye.life(), &mut left);
-            left.extend(goodbye.seal().to_bytes());
+        for leave in &self.left {
+            put_generation(leave.peer(), &mut left);
+            left.extend(leave.seal().to_bytes());
         }
         EncodedState {
             sender: sender.into(),
             members: members.into(),
             left: left.into(),
-            standing: Some(self.standing),
-            away: Some(self.away.iter().flat_map(|(_, away)| put_away(*away)).collect::<Vec<_>>().into()),
-            records: Records::Known(self.records.clone()),
+            strength: Some(self.strength),
+            absences: Some(
+                self.absences.iter().flat_map(|(_, away)| encode_absence(*away)).collect::<Vec<_>>().into(),
+            ),
+            records: LazyRecords::Decoded(self.records.clone()),
             is_partial: self.is_partial.then_some(true),
         }
     }
@@ -264,48 +267,51 @@ impl SharedState {
     /// Nodes verify leave messages before forwarding them, so such a frame is forged and is rejected entirely.
     pub(super) fn decode(
         encoded: EncodedState,
-        is_wanted: impl Fn(&Claimed) -> bool,
+        is_wanted: impl Fn(&UnverifiedProof) -> bool,
         is_news: impl Fn(&Peer) -> bool,
         me: NodeId,
-        reader: &Reader,
+        reader: &RecordVerifier,
     ) -> Result<Self, FrameError> {
         let failed = |error: &dyn std::fmt::Display| FrameError::new(error.to_string());
         let sender = get_peer(&mut encoded.sender.as_slice()).map_err(|error| failed(&error))?;
-        let standing = encoded.standing.unwrap_or_default();
+        let standing = encoded.strength.unwrap_or_default();
         let (members, left, records, away) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         let is_partial = encoded.is_partial.unwrap_or_default();
-        let mut state = Self { sender, members, left, records, standing, away, is_partial };
+        let mut state =
+            Self { sender, members, left, records, strength: standing, absences: away, is_partial };
         let mut members = encoded.members.as_slice();
         while !members.is_empty() {
-            if state.members.len() == MAX_TOLD {
+            if state.members.len() == MAX_STATE_MEMBERS {
                 return Err(failed(&"more members than the limit allows"));
             }
             state.members.push(get_member(&mut members).map_err(|error| failed(&error))?);
         }
         let down = state.members.iter().filter(|member| member.status == SwimStatus::Down);
-        let away = encoded.away.as_ref().map_or(&[][..], |away| away.as_slice()).as_chunks().0;
-        state.away = down.map(|member| member.peer.id).zip(away.iter().copied().map(get_away)).collect();
-        let accounts = encoded.records.into_told();
+        let away = encoded.absences.as_ref().map_or(&[][..], |away| away.as_slice()).as_chunks().0;
+        state.absences =
+            down.map(|member| member.peer.id).zip(away.iter().copied().map(decode_absence)).collect();
+        let accounts = encoded.records.into_encoded();
         let bytes = accounts.len() + encoded.members.len() + encoded.left.len();
-        let most = MAX_VERIFIED.saturating_sub(bytes / BYTES_A_SIGNATURE).max(MAX_VERIFIED / 8);
-        let accounts = records::read(&accounts, MAX_TOLD, place_of(me)).map_err(|error| failed(&error))?;
+        let max = MAX_VERIFIED.saturating_sub(bytes / BYTES_PER_SIGNATURE).max(MAX_VERIFIED / 8);
+        let accounts =
+            records::read(&accounts, MAX_STATE_MEMBERS, start_offset(me)).map_err(|error| failed(&error))?;
         let mut told = accounts.size_hint().0;
         let mut left = encoded.left.as_slice();
         while !left.is_empty() {
-            let life = get_life(&mut left).map_err(|error| failed(&error))?;
+            let life = get_generation(&mut left).map_err(|error| failed(&error))?;
             let (seal, rest) = left.split_first_chunk().ok_or_else(|| failed(&"truncated"))?;
             left = rest;
             told += 1;
-            if told > MAX_HEARSAY_TOLD {
+            if told > MAX_STATE_STATEMENTS {
                 return Err(failed(&"more leave messages than the limit allows"));
             }
-            if state.left.len() == most / 2 {
+            if state.left.len() == max / 2 {
                 state.is_partial = true;
             } else if is_news(&life) {
-                let goodbye = reader.goodbye(life, Seal::from_bytes(seal));
+                let leave = reader.verify_leave(life, SignatureWithKey::from_bytes(seal));
                 state
                     .left
-                    .push(goodbye.ok_or_else(|| failed(&"a leave message that its node has not signed"))?);
+                    .push(leave.ok_or_else(|| failed(&"a leave message that its node has not signed"))?);
             }
         }
         let mut verified = state.left.len();
@@ -314,7 +320,7 @@ impl SharedState {
         for record in accounts {
             let record = record.map_err(|error| failed(&error))?;
             let Some(claimed) = record.claimed().filter(&is_wanted) else { continue };
-            if verified == most {
+            if verified == max {
                 state.is_partial = true;
                 break;
             }
@@ -327,11 +333,11 @@ impl SharedState {
 
 /// Encodes how long a member has been absent, adding one to two seconds. A node that relearns a reaped member then
 /// reaps it slightly earlier than its source does, so nodes cannot keep reintroducing it to each other forever.
-fn put_away(away: Duration) -> [u8; 4] {
+fn encode_absence(away: Duration) -> [u8; 4] {
     u32::try_from(away.as_secs() + 2).unwrap_or(u32::MAX).to_be_bytes()
 }
 
-fn get_away(seconds: [u8; 4]) -> Duration {
+fn decode_absence(seconds: [u8; 4]) -> Duration {
     Duration::from_secs(u32::from_be_bytes(seconds).into())
 }
 
@@ -352,7 +358,7 @@ pub(super) fn entry_hash(peer: &Peer, active: bool, stamp: Option<Stamp>) -> Ent
 
 /// Returns the offset at which a node starts reading a list that is too long to process at once. Node ids are uniformly
 /// distributed, so the offsets are too.
-pub(super) fn place_of(me: NodeId) -> u64 {
+pub(super) fn start_offset(me: NodeId) -> u64 {
     me.as_bytes().first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
 }
 
@@ -384,29 +390,29 @@ mod tests {
     /// A node needs these two records to detect that it has dialled itself, or that its own state directory was rolled
     /// back.
     #[test]
-    fn a_state_for_a_reader_has_the_records_of_both_nodes_whatever_is_left_out() {
+    fn truncated_state_keeps_sender_and_recipient_records() {
         let state = || SharedState {
             sender: peer(1),
             members: vec![],
             left: vec![],
             records: (1..=250).map(|number| record(number, 1)).collect(),
-            standing: Standing::default(),
-            away: vec![],
+            strength: SideStrength::default(),
+            absences: vec![],
             is_partial: false,
         };
         for number in 2..=250 {
             let reader = peer(number).id;
-            let told = state().for_reader(reader);
+            let told = state().limit_for(reader);
             let has = |id| told.records.iter().any(|record| record.owner() == id);
             assert!(has(peer(1).id) && has(reader) && told.is_partial, "to {number}");
-            assert_eq!(told.records.len(), MAX_TOLD_AT_ONCE);
+            assert_eq!(told.records.len(), MAX_BATCH_ENTRIES);
         }
-        let few = SharedState { records: vec![record(2, 1)], ..state() }.for_reader(peer(2).id);
+        let few = SharedState { records: vec![record(2, 1)], ..state() }.limit_for(peer(2).id);
         assert!(few.records.len() == 1 && !few.is_partial);
     }
 
     #[test]
-    fn a_list_that_is_too_long_is_refused_and_not_cut_short() {
+    fn overlong_list_is_rejected_not_truncated() {
         let read = |items: usize| {
             let bytes = minicbor::to_vec(vec![7_u8; items]).unwrap();
             read_list::<_, u8>(&mut minicbor::Decoder::new(&bytes), &mut (), 2, "too many")

@@ -4,45 +4,45 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 
-use super::{action::Purpose, output::NoAnswer, state::Request};
+use super::{action::DialPurpose, output::DialError, state::Request};
 use crate::{
-    bootstrap::protocols::Mismatch,
-    wire::{Opened, Origin},
+    bootstrap::protocols::PeerProtocolMismatch,
+    wire::{OpenedPacket, PacketOrigin},
 };
 
 /// Error message for a dial that was dropped from the queue.
-pub(super) const GIVEN_UP: &str =
+pub(super) const DIAL_DROPPED_ERROR: &str =
     "not dialled: too many addresses were requested at once; try again with fewer";
 
 /// The result of decoding an inbound request frame.
 #[derive(Debug)]
-pub(super) enum Asked {
+pub(super) enum InboundRequest {
     /// A request to handle, or `None` if it is malformed, and the origin to which the response must be bound.
-    Request(Option<Request>, Option<Origin>),
+    Request(Option<Request>, Option<PacketOrigin>),
     /// The request needs no further handling. Holds the response frame to send, if any.
     Answered(Option<Bytes>),
     /// The request comes from an incompatible agent that gossips at this address.
-    Incompatible(SocketAddr, Mismatch),
+    Incompatible(SocketAddr, PeerProtocolMismatch),
 }
 
 /// The result of a finished outbound request.
 #[derive(Debug)]
-pub(super) struct Ended<'a> {
+pub(super) struct FinishedDial<'a> {
     pub(super) to: SocketAddr,
-    pub(super) purpose: Purpose,
+    pub(super) purpose: DialPurpose,
     /// The peer's response, or an error message.
-    pub(super) answer: Result<Opened<'a>, String>,
+    pub(super) response: Result<OpenedPacket<'a>, String>,
     /// The connection-level failure, if any, which is evidence about the peer's host.
-    pub(super) failure: Option<NoAnswer>,
+    pub(super) failure: Option<DialError>,
     /// True if the peer answered with another cluster's name. With encryption, that answer is authenticated.
     pub(super) is_other_cluster: bool,
     /// Set if the peer has shown that it is incompatible. With encryption, that answer is authenticated.
-    pub(super) mismatch: Option<Mismatch>,
+    pub(super) mismatch: Option<PeerProtocolMismatch>,
 }
 
-impl Ended<'_> {
+impl FinishedDial<'_> {
     /// Returns false if the request was dropped from the queue without being dialled.
     pub(super) fn was_dialled(&self) -> bool {
-        !matches!(&self.failure, Some(NoAnswer::Failed(why)) if why == GIVEN_UP)
+        !matches!(&self.failure, Some(DialError::Failed(why)) if why == DIAL_DROPPED_ERROR)
     }
 }

@@ -88,19 +88,19 @@ impl Timing {
 
     /// Returns the interval at which a suspect is notified of the suspicion: at least twice before a confirmed
     /// suspicion times out.
-    pub(super) fn warning_period(&self) -> Duration {
+    pub(super) fn notify_interval(&self) -> Duration {
         self.suspicion / 3
     }
 
     /// Returns the time that a member has to refute after its host refused connections from two nodes: enough for a
     /// notification and its reply.
-    pub(super) fn gone_after(&self) -> Duration {
+    pub(super) fn refute_timeout(&self) -> Duration {
         self.gossip_period * 3 / 2
     }
 
     /// Returns the time without any incoming message after which a node that has members considers itself isolated.
     /// Each probe period brings a ping and an ack; at 50% loss, eight periods with neither occur once in a thousand.
-    pub(super) fn deaf_after(&self) -> Duration {
+    pub(super) fn isolation_timeout(&self) -> Duration {
         self.probe_period * 8
     }
 
@@ -110,7 +110,7 @@ impl Timing {
     }
 
     /// Returns the time after which a failed or departed member is first checked for removal.
-    pub(super) fn first_reaping(&self) -> Duration {
+    pub(super) fn min_reap_delay(&self) -> Duration {
         self.reap_failed.min(self.reap_left)
     }
 }
@@ -132,13 +132,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rumours_are_passed_on_often_enough_to_reach_everyone() {
+    fn retransmissions_grow_with_cluster_size() {
         let count = |size| transmissions(size).get();
         assert_eq!([count(1), count(3), count(10), count(100), count(1_000)], [12, 12, 12, 15, 19]);
     }
 
     #[test]
-    fn an_indirect_answer_fits_into_the_probe_period() {
+    fn indirect_ack_fits_in_probe_period() {
         for timing in [Timing::LOCAL, Timing::LAN, Timing::WAN] {
             assert!(timing.probe_rtt * 3 <= timing.probe_period);
         }

@@ -18,27 +18,27 @@ use zeroize::Zeroizing;
 use super::Machine;
 use crate::{
     bootstrap::{
-        Admission, BallotTiming, Config, Entry, FoundingRecord, Gone, NodeRecord, SeedGate, Speaker, Terms,
-        Words, protocols::Protocols,
+        Author, BallotTiming, BootstrapPolicy, BootstrapRecord, Config, DirectiveScope, FounderExpectation,
+        GoneTarget, NodeRecord, SeedGate, ServerJoinMethod, protocols::ProtocolCheckResults,
     },
-    gossip::{Dial, Gossip, NoAnswer, Record, Settings, Timing, protocol::PROBE},
+    gossip::{Dial, DialError, Gossip, Record, Settings, Timing, protocol::PROBE},
     membership::Metadata,
     node::{Epoch, Role},
     signing::fixture::key,
-    wire::{self, Admitted, Encryption, Key, Keyring, Kind, Wire},
+    wire::{self, Encryption, Key, Keyring, Kind, ReplayCheck, Wire},
 };
 
 /// A wait that is longer than the seed timeout and the settle time together.
-const LONG: Duration = Duration::from_secs(13);
-const TAKEN: &[u8] = b"\x82\x03\x80";
+const LONG_WAIT: Duration = Duration::from_secs(13);
+const PROBE_ACCEPTED_REPLY: &[u8] = b"\x82\x03\x80";
 /// The reply of an agent that speaks protocols 3 to 4.
-const ONLY_NEWER: &[u8] = b"\x82\x08\x82\x03\x04";
+const NEWER_PROTOCOLS_REPLY: &[u8] = b"\x82\x08\x82\x03\x04";
 /// The reply of an agent that speaks protocols 2 to 3.
-const ALSO_OURS: &[u8] = b"\x82\x08\x82\x02\x03";
+const COMPATIBLE_PROTOCOLS_REPLY: &[u8] = b"\x82\x08\x82\x02\x03";
 
 /// The program at the seed's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Occupant {
+enum SeedProgram {
     Older,
     Newer,
     /// Rejects the request, but still speaks this agent's protocol.
@@ -73,7 +73,7 @@ enum Mutant {
     /// Injected bug: a peer's incompatibility is forgotten when the peer goes down.
     ForgetsWhenDown,
     /// Injected bug: an unauthenticated response is trusted although a gossip key is configured.
-    TrustsStranger,
+    TrustsUnauthenticatedPeer,
 }
 
 fn addr(number: u8) -> SocketAddr {
@@ -93,7 +93,7 @@ fn gossip(number: u8, is_keyed: bool, now: Instant) -> Gossip {
         addr: addr(number),
         epoch: Epoch(1),
         former: None,
-        metadata: Metadata { name: "n".parse().unwrap(), ..Metadata::nameless(key(number).id()) },
+        metadata: Metadata { name: "n".parse().unwrap(), ..Metadata::placeholder(key(number).id()) },
         cached: vec![],
         encryption: encryption(is_keyed, number),
         read_record: Record::read,
@@ -103,17 +103,17 @@ fn gossip(number: u8, is_keyed: bool, now: Instant) -> Gossip {
 }
 
 /// The modelled system: an agent that is the only founder, and the program at its one seed address.
-struct World {
+struct SeedCheckModel {
     machine: Machine,
     now: Instant,
     is_keyed: bool,
-    occupant: Occupant,
+    program: SeedProgram,
     wire: Wire,
     mutant: Option<Mutant>,
 }
 
-impl World {
-    fn new(is_keyed: bool, occupant: Occupant, mutant: Option<Mutant>) -> Self {
+impl SeedCheckModel {
+    fn new(is_keyed: bool, occupant: SeedProgram, mutant: Option<Mutant>) -> Self {
         #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
         let now = Instant::now();
         let config = Config {
@@ -123,30 +123,31 @@ impl World {
             addr: addr(1),
             endpoints: [].into(),
             zone: None,
-            terms: Some(Terms::Named(BTreeSet::from([key(1).id()]).try_into().unwrap())),
-            admission: Admission::Found,
-            entry: Entry::Free,
+            terms: Some(FounderExpectation::Named(BTreeSet::from([key(1).id()]).try_into().unwrap())),
+            admission: BootstrapPolicy::Found,
+            entry: ServerJoinMethod::Free,
             seed_gate: SeedGate::Patient,
-            words: Words::Here,
+            words: DirectiveScope::Here,
             timing: BallotTiming::LAN,
         };
-        let record = NodeRecord { epoch: Epoch(1), founding: FoundingRecord::blank(key(1)) };
+        let record = NodeRecord { epoch: Epoch(1), founding: BootstrapRecord::blank(key(1)) };
         let mut machine =
             Machine::new(gossip(1, is_keyed, now), config, record, StdRng::seed_from_u64(1), now);
         machine.set_seeds([addr(2)], now);
         machine.finish_input(now);
-        let is_trusted = mutant == Some(Mutant::TrustsStranger) && occupant == Occupant::Unencrypted;
-        let has_key = is_keyed && (occupant != Occupant::Unencrypted || is_trusted);
-        let cluster = if occupant == Occupant::OlderOfOtherCluster { "green" } else { "blue" };
+        let is_trusted =
+            mutant == Some(Mutant::TrustsUnauthenticatedPeer) && occupant == SeedProgram::Unencrypted;
+        let has_key = is_keyed && (occupant != SeedProgram::Unencrypted || is_trusted);
+        let cluster = if occupant == SeedProgram::OlderOfOtherCluster { "green" } else { "blue" };
         let wire = Wire::new(cluster.parse().unwrap(), encryption(has_key, 2));
-        Self { machine, now, is_keyed, occupant, wire, mutant }
+        Self { machine, now, is_keyed, program: occupant, wire, mutant }
     }
 
     fn is_incompatible(&self) -> bool {
-        match self.occupant {
-            Occupant::Older | Occupant::Newer => true,
-            Occupant::UnknownEnvelope | Occupant::Unencrypted => !self.is_keyed,
-            Occupant::Compatible | Occupant::OlderOfOtherCluster | Occupant::NotAnAgent => false,
+        match self.program {
+            SeedProgram::Older | SeedProgram::Newer => true,
+            SeedProgram::UnknownEnvelope | SeedProgram::Unencrypted => !self.is_keyed,
+            SeedProgram::Compatible | SeedProgram::OlderOfOtherCluster | SeedProgram::NotAnAgent => false,
         }
     }
 
@@ -156,30 +157,31 @@ impl World {
 
     /// Returns the seed's response to a dial, or `None` if it closes the connection.
     fn respond(&mut self, dial: &Dial) -> Option<Bytes> {
-        let reply = match self.occupant {
-            Occupant::NotAnAgent => return None,
-            Occupant::UnknownEnvelope => return Some(Bytes::from_static(b"\xc7\x09\x04\x00")),
-            Occupant::Unencrypted if self.wire.keyring().is_none() => {
-                return Some(wire::seal(self.wire.cluster(), Kind::Reply, ONLY_NEWER));
+        let reply = match self.program {
+            SeedProgram::NotAnAgent => return None,
+            SeedProgram::UnknownEnvelope => return Some(Bytes::from_static(b"\xc7\x09\x04\x00")),
+            SeedProgram::Unencrypted if self.wire.keyring().is_none() => {
+                return Some(wire::seal(self.wire.cluster(), Kind::Reply, NEWER_PROTOCOLS_REPLY));
             }
-            Occupant::OlderOfOtherCluster if !self.is_keyed => {
+            SeedProgram::OlderOfOtherCluster if !self.is_keyed => {
                 return Some(wire::seal(self.wire.cluster(), Kind::Refusal, &[]));
             }
-            Occupant::Older | Occupant::OlderOfOtherCluster => TAKEN,
-            Occupant::Newer | Occupant::Unencrypted => ONLY_NEWER,
-            Occupant::Compatible => ALSO_OURS,
+            SeedProgram::Older | SeedProgram::OlderOfOtherCluster => PROBE_ACCEPTED_REPLY,
+            SeedProgram::Newer | SeedProgram::Unencrypted => NEWER_PROTOCOLS_REPLY,
+            SeedProgram::Compatible => COMPATIBLE_PROTOCOLS_REPLY,
         };
         let mut frame = dial.frame.to_vec();
-        let opened = self.wire.open_whole(&mut frame, None).ok().filter(|it| it.kind == Kind::Request)?;
-        let Admitted::New(request) = self.wire.admit_request(&opened) else {
+        let opened = self.wire.open_in_place(&mut frame, None).ok().filter(|it| it.kind == Kind::Request)?;
+        let ReplayCheck::Fresh(request) = self.wire.admit_request(&opened) else {
             return Some(self.wire.seal_reply(Kind::Challenge, &[], opened.origin));
         };
         let is_probed = request == PROBE && self.mutant != Some(Mutant::NoProbe);
-        (reply != TAKEN || is_probed).then(|| self.wire.seal_reply(Kind::Reply, reply, opened.origin))
+        (reply != PROBE_ACCEPTED_REPLY || is_probed)
+            .then(|| self.wire.seal_reply(Kind::Reply, reply, opened.origin))
     }
 
     /// Ends all dials, and returns true if there were any.
-    fn end_dials(&mut self, mut respond: impl FnMut(&mut Self, &Dial) -> Result<Bytes, NoAnswer>) -> bool {
+    fn end_dials(&mut self, mut respond: impl FnMut(&mut Self, &Dial) -> Result<Bytes, DialError>) -> bool {
         let mut any = false;
         while let Some(dial) = self.machine.poll_dial() {
             let mut reply = respond(self, &dial).map(Vec::from);
@@ -198,7 +200,7 @@ impl World {
     }
 
     fn wait(&mut self) {
-        let end = self.now + LONG;
+        let end = self.now + LONG_WAIT;
         while let Some(due) = self.machine.poll_timeout().filter(|due| *due <= end) {
             self.now = due.max(self.now);
             self.machine.handle_timeout(self.now);
@@ -208,34 +210,38 @@ impl World {
     }
 
     /// Takes a step, and returns true if it ended a dial.
-    fn take(&mut self, step: Step) -> bool {
+    fn take_step(&mut self, step: Step) -> bool {
         let (now, mutant) = (self.now, self.mutant);
         match step {
             Step::Wait if mutant == Some(Mutant::IgnoresOpenDial) => {
                 self.wait();
                 let bootstrap = &mut self.machine.bootstrap;
                 let protocols = self.machine.gossip.check_protocols(&[], self.now);
-                bootstrap.set_protocols(Protocols { unchecked: [].into(), ..protocols });
+                bootstrap.set_protocols(ProtocolCheckResults { unchecked: [].into(), ..protocols });
                 for _ in 0..3 {
                     self.now += Duration::from_secs(1);
                     bootstrap.handle_timeout(self.now);
                 }
             }
             Step::Wait => self.wait(),
-            Step::Answer => return self.end_dials(|world, dial| world.respond(dial).ok_or(NoAnswer::Closed)),
+            Step::Answer => {
+                return self.end_dials(|world, dial| world.respond(dial).ok_or(DialError::Closed));
+            }
             Step::Refuse => {
                 if mutant == Some(Mutant::ForgetsWhenDown) {
                     self.machine.gossip.set_seeds([], now);
                     self.machine.gossip.set_seeds(self.machine.seeds.keys().copied(), now);
                 }
-                return self.end_dials(|_, _| Err(NoAnswer::Refused));
+                return self.end_dials(|_, _| Err(DialError::Refused));
             }
             Step::Delist => {
                 // A response that arrives after this would make the peer count as an unlisted one for a minute.
                 self.machine.set_seeds([addr(1)], now);
-                self.end_dials(|_, _| Err(NoAnswer::Refused));
+                self.end_dials(|_, _| Err(DialError::Refused));
             }
-            Step::Vouch => _ = self.machine.bootstrap().vouch(Gone::Addr(addr(2)), Speaker::default(), now),
+            Step::Vouch => {
+                _ = self.machine.bootstrap().vouch(GoneTarget::Addr(addr(2)), Author::default(), now)
+            }
         }
         self.finish();
         false
@@ -246,7 +252,7 @@ impl World {
         let (mut is_dialled, mut is_proven, mut is_released) = (false, false, false);
         // The suffix lets every check finish, with the peer down as it would be for an upgrade.
         for step in trace.into_iter().chain([Wait, Refuse, Wait]) {
-            let has_ended = self.take(step);
+            let has_ended = self.take_step(step);
             is_dialled |= has_ended;
             is_proven |= has_ended && step == Answer && self.is_incompatible();
             is_released |= matches!(step, Delist | Vouch);
@@ -258,35 +264,36 @@ impl World {
     }
 }
 
-fn violation(mutant: Option<Mutant>) -> Option<(bool, Occupant, [Step; 3])> {
-    use {Occupant::*, Step::*};
+fn find_violation(mutant: Option<Mutant>) -> Option<(bool, SeedProgram, [Step; 3])> {
+    use {SeedProgram::*, Step::*};
     let steps = [Answer, Wait, Refuse, Delist, Vouch];
     let traces = steps.map(|first| steps.map(|second| steps.map(|third| [first, second, third])));
     let traces = traces.as_flattened().as_flattened();
     let occupants = [Older, Unencrypted, Newer, Compatible, UnknownEnvelope, OlderOfOtherCluster, NotAnAgent];
     let worlds = occupants.into_iter().flat_map(|occupant| [(true, occupant), (false, occupant)]);
     let mut runs = worlds.flat_map(|(key, occupant)| traces.iter().map(move |trace| (key, occupant, *trace)));
-    runs.find(|(is_keyed, occupant, trace)| !World::new(*is_keyed, *occupant, mutant).holds(*trace))
+    runs.find(|(is_keyed, occupant, trace)| !SeedCheckModel::new(*is_keyed, *occupant, mutant).holds(*trace))
 }
 
 #[test]
-fn exactly_an_incompatible_or_unchecked_seed_prevents_a_bootstrap() {
-    assert_eq!(violation(None), None);
+fn only_incompatible_or_unchecked_seeds_block_bootstrap() {
+    assert_eq!(find_violation(None), None);
 }
 
 #[test]
 fn each_mutant_is_caught() {
-    for mutant in [Mutant::NoProbe, Mutant::IgnoresOpenDial, Mutant::ForgetsWhenDown, Mutant::TrustsStranger]
+    for mutant in
+        [Mutant::NoProbe, Mutant::IgnoresOpenDial, Mutant::ForgetsWhenDown, Mutant::TrustsUnauthenticatedPeer]
     {
-        assert!(violation(Some(mutant)).is_some(), "{mutant:?}");
+        assert!(find_violation(Some(mutant)).is_some(), "{mutant:?}");
     }
 }
 
 #[test]
-fn the_reason_names_the_peer_until_it_is_upgraded() {
+fn wait_reason_names_incompatible_peer_until_upgraded() {
     for is_keyed in [false, true] {
-        let mut world = World::new(is_keyed, Occupant::Older, None);
-        world.take(Step::Answer);
+        let mut world = SeedCheckModel::new(is_keyed, SeedProgram::Older, None);
+        world.take_step(Step::Answer);
         world.wait();
         let reasons: Vec<_> =
             world.machine.founding().decision.reasons().iter().map(ToString::to_string).collect();
@@ -296,7 +303,7 @@ fn the_reason_names_the_peer_until_it_is_upgraded() {
         assert_eq!(reasons, [expected]);
         let mut upgraded = gossip(2, is_keyed, world.now);
         world.end_dials(|world, dial| {
-            upgraded.handle_request(addr(1), &mut dial.frame.to_vec(), world.now).ok_or(NoAnswer::Closed)
+            upgraded.handle_request(addr(1), &mut dial.frame.to_vec(), world.now).ok_or(DialError::Closed)
         });
         let version = world.machine.gossip().agent_version(key(2).id()).map(AsRef::as_ref);
         assert_eq!(version, Some(env!("CARGO_PKG_VERSION")));

@@ -4,10 +4,10 @@ use std::{sync::Arc, time::Instant};
 
 use super::{Machine, councils, zone_of};
 use crate::{
-    bootstrap::{Certificate, Terms},
-    council::Account,
+    bootstrap::{Certificate, FounderExpectation},
+    council::AgentStatusReport,
     gossip::MetadataTooLarge,
-    membership::{FoundingNews, Metadata, former_id},
+    membership::{BootstrapSummary, Metadata, former_id},
     node::{Endpoints, Tags},
     quorum::Quorum,
 };
@@ -16,34 +16,35 @@ impl Machine {
     /// Stops reporting the local server as either up or down, because the driver cannot determine its state.
     pub fn server_is_unknown(&mut self, now: Instant) {
         if self.server.is_up(now).is_some() {
-            self.review.mark_outdated();
+            self.refresh_tracker.mark_outdated();
         }
-        self.server.note_unknown();
+        self.server.mark_unknown();
     }
 
     /// Passes what gossip and the providers know to the bootstrap, and starts the protocol checks that it has to wait for.
-    pub(super) fn share_sightings(&mut self, now: Instant) {
-        let mut sightings = self.lookout().sightings(now);
+    pub(super) fn update_peer_view(&mut self, now: Instant) {
+        let mut peer_view = self.peer_view_builder().build(now);
         let may_bootstrap = self.bootstrap.cluster().is_none() && self.bootstrap.may_vote();
-        let due = if may_bootstrap { self.awaited.checks(&sightings.unanswered_seeds, now) } else { vec![] };
+        let due =
+            if may_bootstrap { self.seed_wait.due_checks(&peer_view.unanswered_seeds, now) } else { vec![] };
         let protocols = self.gossip.check_protocols(&due, now);
         // An incompatible peer may have a vote. Counting it also lets an operator declare it gone.
-        sightings.counted.silent.extend(protocols.incompatible.keys());
+        peer_view.counted.silent.extend(protocols.incompatible.keys());
         self.bootstrap.set_protocols(protocols);
-        self.bootstrap.handle_sightings(sightings, now);
-        self.review.mark_seen(self.membership.index);
+        self.bootstrap.handle_sightings(peer_view, now);
+        self.refresh_tracker.mark_seen(self.membership.index);
     }
 
     /// Publishes this node's bootstrap summary in its gossip metadata, if it has changed.
-    pub(super) fn tell_news(&mut self, now: Instant) {
+    pub(super) fn publish_bootstrap_summary(&mut self, now: Instant) {
         let cluster = self.bootstrap.cluster();
-        let news = FoundingNews {
+        let news = BootstrapSummary {
             cluster_id: cluster.map(|cluster| cluster.id),
             config_index: cluster.map_or(0, |cluster| cluster.config_index),
             established: cluster.is_some_and(|cluster| cluster.established),
             attestation: self.bootstrap.attestation(),
             server_up: self.server.is_up(now),
-            named: self.bootstrap.config().terms.as_ref().and_then(Terms::named_digest),
+            named: self.bootstrap.config().terms.as_ref().and_then(FounderExpectation::named_digest),
             knowledge: self.bootstrap.knowledge(),
             may_vote: self.bootstrap.may_vote(),
             has_voted: self.bootstrap.has_voted(),
@@ -94,8 +95,8 @@ impl Machine {
     }
 
     /// Returns this node's status report, as it would be sent to other agents over the membership RPC.
-    pub fn account(&self, now: Instant) -> Account {
-        councils::own_account(&self.bootstrap, now)
+    pub fn account(&self, now: Instant) -> AgentStatusReport {
+        councils::own_status_report(&self.bootstrap, now)
     }
 
     /// Refreshes each member's contact details (such as last contact and reachability) in the cached view, without
@@ -107,7 +108,7 @@ impl Machine {
     }
 
     pub(super) fn refresh(&mut self, now: Instant) {
-        let (server, certificate) = (self.server.status(now), self.shown_certificate());
+        let (server, certificate) = (self.server.status(now), self.shared_certificate());
         self.founding.update(Self::status(&self.bootstrap, server, certificate));
         let unheard = self.gossip.is_stale(now).then(|| {
             let ids = self.membership.members.keys().copied();
@@ -122,14 +123,14 @@ impl Machine {
     }
 
     /// Returns the bootstrap certificate, reusing the already published `Arc` if the certificate is unchanged.
-    fn shown_certificate(&self) -> Option<Arc<Certificate>> {
+    fn shared_certificate(&self) -> Option<Arc<Certificate>> {
         let certificate = self.bootstrap.certificate()?;
         let shown = self.founding.certificate.as_ref().filter(|shown| ***shown == *certificate);
         Some(shown.cloned().unwrap_or_else(|| Arc::new(certificate.clone())))
     }
 
     /// Copies changed members from gossip into the cached membership view.
-    pub(super) fn follow_gossip(&mut self) {
+    pub(super) fn sync_membership(&mut self) {
         while let Some(id) = self.gossip.poll_change() {
             match self.gossip.member(id) {
                 Some(member) => self.membership.members.insert(id, member),

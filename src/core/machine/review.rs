@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 /// Interval at which ages (last contact, server heartbeat) are re-evaluated.
-const AGES: Duration = Duration::from_secs(1);
+const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Dirty flags and timestamps that decide what to recompute after a batch of input.
 #[derive(Debug)]
-pub(super) struct Review {
+pub(super) struct RefreshTracker {
     /// Version of the membership last passed to bootstrap. `None` forces it to be passed again.
-    seen: Option<u64>,
+    seen_index: Option<u64>,
     /// Time at which ages were last evaluated.
     aged_at: Instant,
     /// Set if the views for API readers must be recomputed at the end of the current batch of input.
@@ -18,7 +18,7 @@ pub(super) struct Review {
 
 /// The reason, if any, to re-evaluate the membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Look {
+pub(super) enum RefreshReason {
     /// The membership has changed, or a re-evaluation was requested.
     Changed,
     /// The membership is unchanged, but time-dependent values such as the age of the last contact are due for a check.
@@ -27,10 +27,10 @@ pub(super) enum Look {
     NotDue,
 }
 
-impl Review {
+impl RefreshTracker {
     /// Creates the initial state, in which everything needs to be computed.
     pub(super) fn new(now: Instant) -> Self {
-        Self { seen: None, aged_at: now, outdated: true }
+        Self { seen_index: None, aged_at: now, outdated: true }
     }
 
     /// Requests that the views for API readers be recomputed at the end of the current batch of input.
@@ -39,24 +39,25 @@ impl Review {
     }
 
     /// Forces the membership to be re-evaluated even if its version is unchanged.
-    pub(super) fn look_again(&mut self) {
-        self.seen = None;
+    pub(super) fn force_refresh(&mut self) {
+        self.seen_index = None;
     }
 
     /// Returns whether and why the membership at version `index` needs re-evaluating now. This is also due
     /// periodically, because the last contact with a member ages without any version change.
-    pub(super) fn look(&mut self, index: u64, now: Instant) -> Look {
-        let is_fresh = self.seen == Some(index) && now.duration_since(self.aged_at) < AGES;
+    pub(super) fn poll_refresh(&mut self, index: u64, now: Instant) -> RefreshReason {
+        let is_fresh =
+            self.seen_index == Some(index) && now.duration_since(self.aged_at) < AGE_CHECK_INTERVAL;
         if is_fresh {
-            return Look::NotDue;
+            return RefreshReason::NotDue;
         }
         self.aged_at = now;
-        if self.seen == Some(index) { Look::Aged } else { Look::Changed }
+        if self.seen_index == Some(index) { RefreshReason::Aged } else { RefreshReason::Changed }
     }
 
     /// Records that the membership at version `index` has been passed to bootstrap.
     pub(super) fn mark_seen(&mut self, index: u64) {
-        self.seen = Some(index);
+        self.seen_index = Some(index);
         self.outdated = true;
     }
 
@@ -71,19 +72,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_looked_at_at_once_and_ages_once_a_second() {
+    fn changes_refresh_immediately_and_ages_once_a_second() {
         #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
         let now = Instant::now();
-        let mut review = Review::new(now);
-        assert_eq!(review.look(1, now), Look::Changed);
+        let mut review = RefreshTracker::new(now);
+        assert_eq!(review.poll_refresh(1, now), RefreshReason::Changed);
         review.mark_seen(1);
         assert!(review.take_outdated() && !review.take_outdated());
-        assert_eq!(review.look(1, now + AGES / 2), Look::NotDue);
-        assert_eq!(review.look(2, now + AGES / 2), Look::Changed);
+        assert_eq!(review.poll_refresh(1, now + AGE_CHECK_INTERVAL / 2), RefreshReason::NotDue);
+        assert_eq!(review.poll_refresh(2, now + AGE_CHECK_INTERVAL / 2), RefreshReason::Changed);
         review.mark_seen(2);
-        assert_eq!(review.look(2, now + AGES), Look::NotDue, "it was looked at half a second ago");
-        assert_eq!(review.look(2, now + AGES + AGES / 2), Look::Aged);
-        review.look_again();
-        assert_eq!(review.look(2, now + AGES * 2), Look::Changed);
+        assert_eq!(
+            review.poll_refresh(2, now + AGE_CHECK_INTERVAL),
+            RefreshReason::NotDue,
+            "it was looked at half a second ago"
+        );
+        assert_eq!(
+            review.poll_refresh(2, now + AGE_CHECK_INTERVAL + AGE_CHECK_INTERVAL / 2),
+            RefreshReason::Aged
+        );
+        review.force_refresh();
+        assert_eq!(review.poll_refresh(2, now + AGE_CHECK_INTERVAL * 2), RefreshReason::Changed);
     }
 }

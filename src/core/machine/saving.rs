@@ -1,7 +1,7 @@
 //! Defines pending writes of the node's persistent state, and tracks whether the current epoch is on disk.
 
 use crate::{
-    bootstrap::{NodeRecord, Unsaved},
+    bootstrap::{NodeRecord, UnsavedRecord},
     node::Epoch,
 };
 
@@ -9,24 +9,24 @@ use crate::{
 #[derive(Debug)]
 pub struct Save {
     epoch: Epoch,
-    founding: Unsaved,
+    bootstrap: UnsavedRecord,
 }
 
 impl Save {
     /// Returns the record to write to disk.
     pub fn record(&self) -> NodeRecord {
-        NodeRecord { epoch: self.epoch, founding: self.founding.record().clone() }
+        NodeRecord { epoch: self.epoch, founding: self.bootstrap.record().clone() }
     }
 }
 
 /// This node's current epoch, and whether it has been written to disk.
 #[derive(Debug)]
-pub(super) struct Start {
+pub(super) struct EpochSaveState {
     epoch: Epoch,
     saved: bool,
 }
 
-impl Start {
+impl EpochSaveState {
     /// Creates the state for an epoch that is already on disk.
     pub(super) fn saved(epoch: Epoch) -> Self {
         Self { epoch, saved: true }
@@ -43,13 +43,13 @@ impl Start {
     }
 
     /// Combines the current epoch and the unsaved bootstrap state into one pending write.
-    pub(super) fn save(&self, founding: Unsaved) -> Save {
-        Save { epoch: self.epoch, founding }
+    pub(super) fn save(&self, founding: UnsavedRecord) -> Save {
+        Save { epoch: self.epoch, bootstrap: founding }
     }
 
     /// Records that a write has completed, and returns its bootstrap part.
-    pub(super) fn note_saved(&mut self, save: Save) -> Unsaved {
+    pub(super) fn mark_saved(&mut self, save: Save) -> UnsavedRecord {
         self.saved |= save.epoch == self.epoch;
-        save.founding
+        save.bootstrap
     }
 }

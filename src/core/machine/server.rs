@@ -6,18 +6,18 @@ use crate::bootstrap::{Server, ServerReport};
 
 /// How long the local server counts as running after a heartbeat: three times the documented heartbeat interval of ten
 /// seconds.
-const UP_FOR: Duration = Duration::from_secs(30);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Initial and maximum interval between recordings of a running server's progress counter. Each recording is written to
 /// disk and gossiped. The interval starts short, because a newly started server changes quickly, and doubles up to the
 /// maximum.
-const NOTED_EVERY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
+const PROGRESS_RECORD_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
 /// The local server's last report and liveness.
 #[derive(Debug, Default)]
-pub(super) struct ServerBeside {
+pub(super) struct LocalServerTracker {
     last: Option<Heartbeat>,
     /// Set while the server is not responding to polls.
-    is_silent: bool,
+    is_unresponsive: bool,
 }
 
 #[derive(Debug)]
@@ -26,43 +26,49 @@ struct Heartbeat {
     report: ServerReport,
     at: Instant,
     /// Set once this server has sent the same report twice. Only repeated reports count as heartbeats.
-    beats: bool,
+    is_repeated: bool,
     /// The latest progress counter that the server reported, which may not have been recorded yet.
-    reached: Option<u64>,
+    latest_progress: Option<u64>,
     /// Time at which the progress counter is next recorded, and the interval that follows.
-    next_note: (Instant, Duration),
+    next_record: (Instant, Duration),
 }
 
-impl ServerBeside {
+impl LocalServerTracker {
     /// Handles a report from the local server. Returns an optional earlier report to record first, and the report to
     /// record now.
     ///
     /// A steadily growing progress counter is recorded only periodically. If the report does not continue the server's
     /// previous run, the highest counter seen so far is recorded first, because the server's data may have been
     /// restored from a backup.
-    pub(super) fn note(
+    pub(super) fn record_report(
         &mut self,
         report: ServerReport,
         now: Instant,
     ) -> (Option<ServerReport>, ServerReport) {
-        self.is_silent &= report.once;
+        self.is_unresponsive &= report.once;
         let mut before = None;
         let reached = report.starts;
-        let next_note = (now + NOTED_EVERY.0, NOTED_EVERY.0 * 2);
-        let mut heartbeat = Heartbeat { report, at: now, beats: false, reached, next_note };
+        let next_note = (now + PROGRESS_RECORD_INTERVAL.0, PROGRESS_RECORD_INTERVAL.0 * 2);
+        let mut heartbeat = Heartbeat {
+            report,
+            at: now,
+            is_repeated: false,
+            latest_progress: reached,
+            next_record: next_note,
+        };
         if let Some(last) = self.last.take() {
             let is_same = last.report.server_id == heartbeat.report.server_id;
-            let runs_on = is_same && !heartbeat.report.once && reached >= last.reached;
+            let runs_on = is_same && !heartbeat.report.once && reached >= last.latest_progress;
             let starts = last.report.starts;
             let says_the_same = last.report == ServerReport { starts, ..heartbeat.report.clone() };
-            heartbeat.beats = is_same && (last.beats || says_the_same);
-            let (due, pause) = last.next_note;
+            heartbeat.is_repeated = is_same && (last.is_repeated || says_the_same);
+            let (due, pause) = last.next_record;
             if runs_on && now < due {
-                (heartbeat.report.starts, heartbeat.next_note) = (last.report.starts, last.next_note);
+                (heartbeat.report.starts, heartbeat.next_record) = (last.report.starts, last.next_record);
             } else if runs_on {
-                heartbeat.next_note = (now + pause, (pause * 2).min(NOTED_EVERY.1));
-            } else if last.reached > last.report.starts {
-                before = Some(ServerReport { starts: last.reached, ..last.report });
+                heartbeat.next_record = (now + pause, (pause * 2).min(PROGRESS_RECORD_INTERVAL.1));
+            } else if last.latest_progress > last.report.starts {
+                before = Some(ServerReport { starts: last.latest_progress, ..last.report });
             }
         }
         let report = heartbeat.report.clone();
@@ -71,26 +77,26 @@ impl ServerBeside {
     }
 
     /// Records that the server did not respond to polling.
-    pub(super) fn note_silence(&mut self) {
-        self.is_silent = true;
+    pub(super) fn mark_unresponsive(&mut self) {
+        self.is_unresponsive = true;
     }
 
     /// Records that the server's state cannot be determined: it is neither up nor down until its next heartbeat.
-    pub(super) fn note_unknown(&mut self) {
-        self.is_silent = false;
+    pub(super) fn mark_unknown(&mut self) {
+        self.is_unresponsive = false;
         if let Some(last) = &mut self.last {
-            last.beats = false;
+            last.is_repeated = false;
         }
     }
 
     /// Returns whether the server counts as running. Returns `None` if that is unknown, because it has neither sent
     /// heartbeats nor failed to answer a poll.
     pub(super) fn is_up(&self, now: Instant) -> Option<bool> {
-        if self.is_silent {
+        if self.is_unresponsive {
             return Some(false);
         }
-        let Heartbeat { at, .. } = self.last.as_ref().filter(|last| last.beats && !last.report.once)?;
-        Some(now.duration_since(*at) <= UP_FOR)
+        let Heartbeat { at, .. } = self.last.as_ref().filter(|last| last.is_repeated && !last.report.once)?;
+        Some(now.duration_since(*at) <= HEARTBEAT_TIMEOUT)
     }
 
     /// Returns the server's last report and liveness for API readers, or `None` if it has never reported.
@@ -105,41 +111,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_is_a_heartbeat_once_it_is_repeated() {
+    fn repeated_report_counts_as_heartbeat() {
         #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
         let now = Instant::now();
         let blank = ServerReport::blank("s1".to_owned().try_into().unwrap());
         let report = |has_state| ServerReport { has_state, ..blank.clone() };
-        let mut server = ServerBeside::default();
-        server.note(report(false), now);
-        server.note(report(true), now);
-        assert_eq!(server.is_up(now + UP_FOR * 2), None, "it has said two things, each once");
-        server.note(report(true), now);
+        let mut server = LocalServerTracker::default();
+        server.record_report(report(false), now);
+        server.record_report(report(true), now);
+        assert_eq!(server.is_up(now + HEARTBEAT_TIMEOUT * 2), None, "it has said two things, each once");
+        server.record_report(report(true), now);
         assert_eq!(server.is_up(now), Some(true));
-        assert_eq!(server.is_up(now + UP_FOR * 2), Some(false));
-        server.note_silence();
+        assert_eq!(server.is_up(now + HEARTBEAT_TIMEOUT * 2), Some(false));
+        server.mark_unresponsive();
         assert_eq!(server.is_up(now), Some(false), "asked, it gave no answer");
-        server.note(ServerReport { once: true, ..report(true) }, now);
+        server.record_report(ServerReport { once: true, ..report(true) }, now);
         assert_eq!(server.is_up(now), Some(false), "a word for once is that of another program");
-        server.note(report(true), now);
+        server.record_report(report(true), now);
         assert_eq!(server.is_up(now), Some(true));
-        server.note_silence();
-        server.note_unknown();
-        assert_eq!([server.is_up(now), server.is_up(now + UP_FOR * 2)], [None, None]);
-        server.note(report(true), now);
+        server.mark_unresponsive();
+        server.mark_unknown();
+        assert_eq!([server.is_up(now), server.is_up(now + HEARTBEAT_TIMEOUT * 2)], [None, None]);
+        server.record_report(report(true), now);
         assert_eq!(server.is_up(now), Some(true));
     }
 
     #[test]
-    fn a_number_that_grows_is_noted_now_and_then_and_before_a_word_that_is_behind() {
+    fn progress_is_recorded_periodically_and_before_it_regresses() {
         #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
         let now = Instant::now();
         let at = |seconds| now + Duration::from_secs(seconds);
         let running = ServerReport::running("s1".to_owned().try_into().unwrap(), None, None);
         let report = |starts, once| ServerReport { once, starts: Some(starts), ..running.clone() };
-        let mut server = ServerBeside::default();
+        let mut server = LocalServerTracker::default();
         let mut noted = |starts, once, now| -> Vec<u64> {
-            let (before, noted) = server.note(report(starts, once), now);
+            let (before, noted) = server.record_report(report(starts, once), now);
             before.into_iter().chain([noted]).filter_map(|report| report.starts).collect()
         };
         assert_eq!(noted(5, true, now), [5]);
@@ -156,12 +162,12 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_was_asked_and_never_answered_is_silent() {
+    fn server_that_never_answers_polls_is_down() {
         #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
         let now = Instant::now();
-        let mut server = ServerBeside::default();
+        let mut server = LocalServerTracker::default();
         assert_eq!(server.is_up(now), None);
-        server.note_silence();
+        server.mark_unresponsive();
         assert_eq!(server.is_up(now), Some(false));
     }
 }

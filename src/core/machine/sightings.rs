@@ -1,4 +1,4 @@
-//! Builds bootstrap's view of its peers (`Sightings`) from the gossip membership and the seed list.
+//! Builds bootstrap's view of its peers (`PeerView`) from the gossip membership and the seed list.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,23 +9,25 @@ use std::{
 };
 
 use crate::{
-    bootstrap::{Bootstrap, Contact, Counted, Founder, LastLife, Listed, Sighting, Sightings},
+    bootstrap::{
+        Bootstrap, Contact, Electorate, Founder, LastNodeGeneration, PeerView, PeerViewEntry, SeedListing,
+    },
     gossip::Gossip,
-    membership::{FoundingNews, Member, MemberStatus, Membership},
+    membership::{BootstrapSummary, Member, MemberStatus, Membership},
     node::{NodeId, Role, Tags},
 };
 
 /// Minimum time for which a member counts as in direct contact after a message from it.
-const DIRECT_FOR: Duration = Duration::from_secs(5);
+const MIN_DIRECT_CONTACT_WINDOW: Duration = Duration::from_secs(5);
 /// Largest cluster in which direct contact is re-evaluated after every input. In larger clusters it is re-evaluated
 /// once a second.
-const WATCHED: usize = 64;
+const MAX_EAGERLY_CHECKED_MEMBERS: usize = 64;
 /// Maximum number of unresponsive seeds that are dialled at once before a bootstrap: half the limit on open streams.
 /// Longer lists are left to the join loop.
-const MAX_CHECKED: usize = 32;
+const MAX_CHECKED_SEEDS: usize = 32;
 
 /// The seed addresses returned by discovery providers, each with its providers and the time it was first listed.
-pub(super) type Seeds = BTreeMap<SocketAddr, Listed>;
+pub(super) type Seeds = BTreeMap<SocketAddr, SeedListing>;
 
 /// An address returned by a discovery provider.
 #[derive(Debug, Clone)]
@@ -44,11 +46,11 @@ impl From<SocketAddr> for Seed {
 
 /// Builds the new seed list from the providers' results. An address that was already in `known` keeps the time at which
 /// it was first listed.
-pub(super) fn list(known: &Seeds, seeds: impl IntoIterator<Item = Seed>, now: Instant) -> Seeds {
+pub(super) fn build_seed_list(known: &Seeds, seeds: impl IntoIterator<Item = Seed>, now: Instant) -> Seeds {
     let mut listed = Seeds::new();
     for Seed { addr, by } in seeds {
         let since = known.get(&addr).map_or(now, |known| known.since);
-        let names = &mut listed.entry(addr).or_insert_with(|| Listed { since, by: Arc::default() }).by;
+        let names = &mut listed.entry(addr).or_insert_with(|| SeedListing { since, by: Arc::default() }).by;
         Arc::make_mut(names).insert(by);
     }
     listed
@@ -56,27 +58,27 @@ pub(super) fn list(known: &Seeds, seeds: impl IntoIterator<Item = Seed>, now: In
 
 /// The conditions that determine which seeds bootstrap waits for, and for how long.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Awaited {
+pub(super) struct SeedWaitPolicy {
     /// Set while any discovery provider has yet to return its first result.
-    pub(super) unheard_providers: bool,
+    pub(super) providers_pending: bool,
     /// Set if bootstrap also waits for seeds whose IP address family differs from this node's.
     pub(super) both_families: bool,
     /// How long bootstrap waits for an unresponsive seed.
-    pub(super) patience: Duration,
+    pub(super) seed_timeout: Duration,
 }
 
-impl Awaited {
+impl SeedWaitPolicy {
     /// Returns the unresponsive seeds that must be dialled before a bootstrap, each with the earliest completion time
     /// at which a dial counts.
     ///
     /// Each seed is dialled when it is first listed, and again after 70 % of the seed timeout in case its agent was
     /// restarting. The remaining 30 % covers a connection timeout, so a dead seed does not delay the bootstrap further.
-    pub(super) fn checks(&self, silent: &Seeds, now: Instant) -> Vec<(SocketAddr, Instant)> {
-        if silent.len() > MAX_CHECKED {
+    pub(super) fn due_checks(&self, silent: &Seeds, now: Instant) -> Vec<(SocketAddr, Instant)> {
+        if silent.len() > MAX_CHECKED_SEEDS {
             return Vec::new();
         }
-        let check = |(addr, listed): (&SocketAddr, &Listed)| {
-            let again = listed.since + self.patience * 7 / 10;
+        let check = |(addr, listed): (&SocketAddr, &SeedListing)| {
+            let again = listed.since + self.seed_timeout * 7 / 10;
             (*addr, if now < again { listed.since } else { again })
         };
         silent.iter().map(check).collect()
@@ -85,25 +87,26 @@ impl Awaited {
 
 /// The borrowed state from which bootstrap's view of its peers is built.
 #[derive(Clone, Copy)]
-pub(super) struct Lookout<'a> {
+pub(super) struct PeerViewBuilder<'a> {
     pub(super) gossip: &'a Gossip,
     pub(super) membership: &'a Membership,
     pub(super) seeds: &'a Seeds,
     /// Nodes that operators have removed with `forget`.
-    pub(super) forgotten: &'a BTreeMap<NodeId, LastLife>,
-    pub(super) awaited: Awaited,
+    pub(super) forgotten: &'a BTreeMap<NodeId, LastNodeGeneration>,
+    pub(super) seed_wait: SeedWaitPolicy,
     /// Address of another agent that is using this node's id, if one was detected.
     pub(super) duplicate: Option<SocketAddr>,
 }
 
-impl Lookout<'_> {
+impl PeerViewBuilder<'_> {
     /// Collects everything that bootstrap needs to know about other nodes and seeds.
-    pub(super) fn sightings(&self, now: Instant) -> Sightings {
+    pub(super) fn build(&self, now: Instant) -> PeerView {
         let me = self.gossip.me().id;
         let members = &self.membership.members;
         let others = members.values().filter(|member| member.id != me);
-        let nodes: BTreeMap<_, _> = others.map(|member| (member.id, self.sighting(member, now))).collect();
-        let unanswered = self.unanswered();
+        let nodes: BTreeMap<_, _> =
+            others.map(|member| (member.id, self.describe_peer(member, now))).collect();
+        let unanswered = self.unresponsive_seeds();
         let replaced = |member: &Member| {
             // Another member has since taken over the address, so the old process and its persistent state are gone.
             let came_after = |other: &Member| {
@@ -115,12 +118,12 @@ impl Lookout<'_> {
         };
         let counts = |member: &&Member| member.id != me && may_vote(member) && !replaced(member);
         let ids = members.values().filter(counts).map(|member| (member.id, member.addr));
-        Sightings {
+        PeerView {
             nodes,
-            counted: Counted { ids: ids.collect(), silent: unanswered.keys().copied().collect() },
+            counted: Electorate { ids: ids.collect(), silent: unanswered.keys().copied().collect() },
             seeds: self.seeds.keys().filter(|addr| !self.gossip.is_own(**addr)).count(),
             unanswered_seeds: unanswered,
-            unheard_providers: self.awaited.unheard_providers,
+            unheard_providers: self.seed_wait.providers_pending,
             duplicate: self.duplicate,
         }
     }
@@ -128,30 +131,30 @@ impl Lookout<'_> {
     /// Returns true if the contact level of any member, or the set of unresponsive seeds, differs from what `bootstrap`
     /// last saw. Both can change through the passage of time alone.
     pub(super) fn has_aged(&self, bootstrap: &Bootstrap, now: Instant) -> bool {
-        let seen = bootstrap.sightings();
+        let seen = bootstrap.peer_view();
         let me = self.gossip.me().id;
         let same = |member: &Member| {
             member.id == me
                 || seen.nodes.get(&member.id).is_some_and(|known| known.contact == self.contact(member, now))
         };
-        !self.membership.members.values().all(same) || self.unanswered() != seen.unanswered_seeds
+        !self.membership.members.values().all(same) || self.unresponsive_seeds() != seen.unanswered_seeds
     }
 
     /// Returns true if this node is waiting to bootstrap and now has direct contact with a member that `bootstrap`
     /// knows only second-hand. That contact may be the last missing precondition.
-    pub(super) fn has_met(&self, bootstrap: &Bootstrap, now: Instant) -> bool {
-        let (members, seen) = (&self.membership.members, &bootstrap.sightings().nodes);
+    pub(super) fn has_new_direct_contact(&self, bootstrap: &Bootstrap, now: Instant) -> bool {
+        let (members, seen) = (&self.membership.members, &bootstrap.peer_view().nodes);
         let is_met = |member: &Member| {
             seen.get(&member.id).is_some_and(|known| known.contact == Contact::Reported)
                 && self.contact(member, now) == Contact::Direct
         };
         let waits = self.gossip.own_metadata().expect.is_some() && bootstrap.cluster().is_none();
-        waits && members.len() <= WATCHED && members.values().any(is_met)
+        waits && members.len() <= MAX_EAGERLY_CHECKED_MEMBERS && members.values().any(is_met)
     }
 
     fn contact(&self, member: &Member, now: Instant) -> Contact {
-        let bound = direct_for(self.gossip.timing().probe_period, self.membership.members.len());
-        let heard = self.gossip.last_heard(member.id).is_some_and(|at| now.duration_since(at) <= bound);
+        let timeout = direct_contact_window(self.gossip.timing().probe_period, self.membership.members.len());
+        let heard = self.gossip.last_heard(member.id).is_some_and(|at| now.duration_since(at) <= timeout);
         match member.status {
             MemberStatus::Alive if heard => Contact::Direct,
             MemberStatus::Alive | MemberStatus::Suspect => Contact::Reported,
@@ -159,9 +162,9 @@ impl Lookout<'_> {
         }
     }
 
-    fn sighting(&self, member: &Member, now: Instant) -> Sighting {
+    fn describe_peer(&self, member: &Member, now: Instant) -> PeerViewEntry {
         let news = member.founding;
-        Sighting {
+        PeerViewEntry {
             founder: Founder {
                 id: member.id,
                 name: member.name.clone(),
@@ -182,13 +185,13 @@ impl Lookout<'_> {
     /// Returns the seeds from which no agent has responded, excluding the addresses of members and of nodes removed
     /// with `forget`. By default, seeds of the other IP address family are excluded too, because a dual-stack DNS name
     /// lists each server twice.
-    fn unanswered(&self) -> Seeds {
+    fn unresponsive_seeds(&self) -> Seeds {
         let here = self.gossip.me().addr();
         let forgotten = self.forgotten.values().map(|last| last.addr);
         let members = self.membership.members.values().map(|member| member.addr);
         let members: BTreeSet<_> = members.chain(forgotten).collect();
         let silent = |addr: &SocketAddr| {
-            (self.awaited.both_families || addr.is_ipv4() == here.is_ipv4())
+            (self.seed_wait.both_families || addr.is_ipv4() == here.is_ipv4())
                 && !members.contains(addr)
                 && !self.gossip.has_answered(*addr)
         };
@@ -202,16 +205,16 @@ impl Lookout<'_> {
 
 /// Returns how long a member counts as in direct contact after a message from it: three full probe rounds for this
 /// cluster size, with a lower limit.
-pub(super) fn direct_for(probe_period: Duration, members: usize) -> Duration {
+pub(super) fn direct_contact_window(probe_period: Duration, members: usize) -> Duration {
     let round = probe_period * u32::try_from(members).unwrap_or(u32::MAX);
-    DIRECT_FOR.max(round * 3)
+    MIN_DIRECT_CONTACT_WINDOW.max(round * 3)
 }
 
 /// Returns true if a member must be counted as a possible voter in bootstrap: a server that has not ruled out voting,
 /// or a node whose metadata has not arrived yet. A server that has left counts only if it has already voted.
 fn may_vote(member: &Member) -> bool {
     let has_said_nothing = member.id.is_printed_as(member.name.as_str());
-    let FoundingNews { may_vote, has_voted, .. } = member.founding;
+    let BootstrapSummary { may_vote, has_voted, .. } = member.founding;
     let is_leaving = member.status == MemberStatus::Left;
     has_said_nothing || (member.role == Role::Server && if is_leaving { has_voted } else { may_vote })
 }

@@ -5,17 +5,17 @@ use std::time::Duration;
 use rand::SeedableRng as _;
 
 use super::{
-    sightings::{Awaited, Lookout},
+    sightings::{PeerViewBuilder, SeedWaitPolicy},
     *,
 };
 use crate::{
     bootstrap::{
-        Admission, Attestation, BallotTiming, Config, Contact, Entry, EstablishedReport, FoundingRecord,
-        Listed, SeedGate, Terms, VoterRef, Words,
+        Attestation, BallotTiming, BootstrapPolicy, BootstrapRecord, Config, Contact, DirectiveScope,
+        EstablishedReport, FounderExpectation, SeedGate, SeedListing, ServerJoinMethod, VoterRef,
     },
-    council::{self, State},
+    council::{self, ReportedServerState},
     gossip::{Record, Settings, Timing},
-    membership::{FoundingNews, Member, MemberStatus, Metadata},
+    membership::{BootstrapSummary, Member, MemberStatus, Metadata},
     node::{Endpoints, Epoch, Role, Tags},
     signing::fixture::key,
 };
@@ -42,7 +42,7 @@ fn metadata(name: &str) -> Metadata {
         expect: None,
         endpoints: [].into(),
         tags: Tags::new(),
-        founding: FoundingNews::default(),
+        founding: BootstrapSummary::default(),
     }
 }
 
@@ -65,11 +65,11 @@ fn gossip(now: Instant) -> Gossip {
 }
 
 fn machine(now: Instant) -> Machine {
-    machine_of(3, now)
+    machine_expecting(3, now)
 }
 
 /// Returns a machine that expects `expect` founders.
-fn machine_of(expect: u16, now: Instant) -> Machine {
+fn machine_expecting(expect: u16, now: Instant) -> Machine {
     let Metadata { name, role, endpoints, .. } = metadata("n0");
     let founding = Config {
         cluster_name: "test".parse().unwrap(),
@@ -78,25 +78,25 @@ fn machine_of(expect: u16, now: Instant) -> Machine {
         addr: addr(0),
         endpoints,
         zone: None,
-        terms: Some(Terms::Count(expect.try_into().unwrap())),
-        admission: Admission::Found,
-        entry: Entry::Free,
+        terms: Some(FounderExpectation::Count(expect.try_into().unwrap())),
+        admission: BootstrapPolicy::Found,
+        entry: ServerJoinMethod::Free,
         seed_gate: SeedGate::Strict,
-        words: Words::Here,
+        words: DirectiveScope::Here,
         timing: BallotTiming::LAN,
     };
-    let record = NodeRecord { epoch: Epoch(1), founding: FoundingRecord::blank(key(0)) };
+    let record = NodeRecord { epoch: Epoch(1), founding: BootstrapRecord::blank(key(0)) };
     Machine::new(gossip(now), founding, record, StdRng::seed_from_u64(1), now)
 }
 
 /// Builds member `number` at its own address, with the given bootstrap voting flags.
 fn member(number: u8, status: MemberStatus, [may_vote, has_voted]: [bool; 2], now: Instant) -> Member {
-    let founding = FoundingNews { may_vote, has_voted, ..FoundingNews::default() };
+    let summary = BootstrapSummary { may_vote, has_voted, ..BootstrapSummary::default() };
     Member {
         id: id(number),
         addr: addr(number),
         status,
-        metadata: Arc::new(Metadata { founding, ..metadata(&format!("n{number}")) }),
+        metadata: Arc::new(Metadata { founding: summary, ..metadata(&format!("n{number}")) }),
         epoch: Epoch(1),
         since: now,
         last_heard: None,
@@ -108,7 +108,7 @@ fn member(number: u8, status: MemberStatus, [may_vote, has_voted]: [bool; 2], no
 }
 
 /// Builds the periodic report of a server that has no data.
-fn blank(server_id: &str) -> ServerReport {
+fn empty_server_report(server_id: &str) -> ServerReport {
     ServerReport::blank(server_id.to_owned().try_into().unwrap())
 }
 
@@ -124,7 +124,7 @@ fn reasons(machine: &Machine) -> Vec<&'static str> {
 }
 
 #[test]
-fn whoever_may_have_a_vote_is_counted() {
+fn every_possible_voter_is_counted() {
     use MemberStatus::{Alive, Failed, Left, Suspect};
     let now = now();
     let gossip = gossip(now);
@@ -145,7 +145,7 @@ fn whoever_may_have_a_vote_is_counted() {
     ];
     let observer = Metadata { role: Role::Observer, ..metadata("n5") };
     members[5].0.metadata = Arc::new(observer);
-    members[6].0.metadata = Arc::new(Metadata::nameless(id(6)));
+    members[6].0.metadata = Arc::new(Metadata::placeholder(id(6)));
     // Members 7 and 9 have had their addresses taken over by other nodes.
     members[7].0.addr = addr(8);
     members[9].0.addr = addr(10);
@@ -155,18 +155,18 @@ fn whoever_may_have_a_vote_is_counted() {
     let counted: Vec<NodeId> = members.iter().filter(|(_, counts)| *counts).map(|(it, _)| it.id).collect();
     let members = members.into_iter().map(|(member, _)| (member.id, member)).collect();
     let membership = Membership { index: 1, members };
-    let lookout = Lookout {
+    let lookout = PeerViewBuilder {
         gossip: &gossip,
         membership: &membership,
         seeds: &Seeds::new(),
         forgotten: &BTreeMap::new(),
-        awaited: Awaited::default(),
+        seed_wait: SeedWaitPolicy::default(),
         duplicate: None,
     };
-    let sightings = lookout.sightings(now);
-    assert_eq!(sightings.counted.ids.keys().copied().collect::<Vec<_>>(), counted);
-    assert_eq!(sightings.nodes.len(), 12, "this node is no other one");
-    let contacts = [1, 2, 3, 6].map(|number| sightings.nodes[&id(number)].contact);
+    let peer_view = lookout.build(now);
+    assert_eq!(peer_view.counted.ids.keys().copied().collect::<Vec<_>>(), counted);
+    assert_eq!(peer_view.nodes.len(), 12, "this node is no other one");
+    let contacts = [1, 2, 3, 6].map(|number| peer_view.nodes[&id(number)].contact);
     assert_eq!(
         contacts,
         [Contact::Reported, Contact::Reported, Contact::Remembered, Contact::Remembered],
@@ -175,52 +175,52 @@ fn whoever_may_have_a_vote_is_counted() {
 }
 
 #[test]
-fn an_address_is_silent_that_is_listed_and_nobodys() {
+fn seed_of_no_known_member_counts_as_unresponsive() {
     let now = now();
     let (gossip, one) = (gossip(now), member(1, MemberStatus::Alive, [true; 2], now));
     let membership = Membership { index: 1, members: [(one.id, one)].into() };
-    let forgotten = [(id(2), LastLife { epoch: Epoch(1), bump: 0, addr: addr(2) })].into();
+    let forgotten = [(id(2), LastNodeGeneration { epoch: Epoch(1), bump: 0, addr: addr(2) })].into();
     let v6: SocketAddr = "[fd00::4]:7946".parse().unwrap();
     let listed = [addr(0), addr(1), addr(2), addr(3), v6];
-    let seeds = sightings::list(&Seeds::new(), listed.map(Seed::from), now);
+    let seeds = sightings::build_seed_list(&Seeds::new(), listed.map(Seed::from), now);
     let of = |both_families| {
-        let awaited = Awaited { both_families, ..Awaited::default() };
-        let lookout = Lookout {
+        let awaited = SeedWaitPolicy { both_families, ..SeedWaitPolicy::default() };
+        let lookout = PeerViewBuilder {
             gossip: &gossip,
             membership: &membership,
             seeds: &seeds,
             forgotten: &forgotten,
-            awaited,
+            seed_wait: awaited,
             duplicate: None,
         };
-        let sightings = lookout.sightings(now);
-        assert_eq!(sightings.seeds, 4, "without its own address");
-        sightings.counted.silent.into_iter().filter(|silent| *silent != addr(0)).collect::<Vec<_>>()
+        let peer_view = lookout.build(now);
+        assert_eq!(peer_view.seeds, 4, "without its own address");
+        peer_view.counted.silent.into_iter().filter(|silent| *silent != addr(0)).collect::<Vec<_>>()
     };
     assert_eq!(of(false), [addr(3)]);
     assert_eq!(of(true), [addr(3), v6]);
-    let later = sightings::list(&seeds, [addr(3), addr(5)].map(Seed::from), now + SECOND);
-    let since: Vec<_> = later.values().map(|Listed { since, .. }| *since).collect();
+    let later = sightings::build_seed_list(&seeds, [addr(3), addr(5)].map(Seed::from), now + SECOND);
+    let since: Vec<_> = later.values().map(|SeedListing { since, .. }| *since).collect();
     assert_eq!(since, [now, now + SECOND], "it has been listed since then");
 }
 
 #[test]
-fn facts_grow_old_with_the_time_alone() {
+fn peer_view_goes_stale_when_seeds_or_contact_change() {
     let now = now();
     let mut machine = machine(now);
     machine.membership.members.insert(id(1), member(1, MemberStatus::Alive, [true; 2], now));
-    let sightings = machine.lookout().sightings(now);
-    machine.bootstrap.handle_sightings(sightings, now);
-    assert!(!machine.lookout().has_aged(&machine.bootstrap, now));
-    machine.seeds = sightings::list(&Seeds::new(), [Seed::from(addr(3))], now);
-    assert!(machine.lookout().has_aged(&machine.bootstrap, now), "a silent address");
+    let peer_view = machine.peer_view_builder().build(now);
+    machine.bootstrap.handle_sightings(peer_view, now);
+    assert!(!machine.peer_view_builder().has_aged(&machine.bootstrap, now));
+    machine.seeds = sightings::build_seed_list(&Seeds::new(), [Seed::from(addr(3))], now);
+    assert!(machine.peer_view_builder().has_aged(&machine.bootstrap, now), "a silent address");
     machine.seeds.clear();
     machine.membership.members.insert(id(1), member(1, MemberStatus::Failed, [true; 2], now));
-    assert!(machine.lookout().has_aged(&machine.bootstrap, now), "no contact any more");
+    assert!(machine.peer_view_builder().has_aged(&machine.bootstrap, now), "no contact any more");
 }
 
 #[test]
-fn a_provider_without_an_answer_is_waited_for_by_the_strict_gate() {
+fn strict_seed_gate_waits_for_pending_provider() {
     let now = now();
     let mut machine = machine(now);
     for unheard in [true, false] {
@@ -232,17 +232,17 @@ fn a_provider_without_an_answer_is_waited_for_by_the_strict_gate() {
     machine.finish_input(now);
     assert!(!reasons(&machine).contains(&"unheard_seeds"), "of a family that this node does not speak");
     machine.await_both_families();
-    machine.review.look_again();
+    machine.refresh_tracker.force_refresh();
     machine.finish_input(now);
     assert!(reasons(&machine).contains(&"unheard_seeds"));
 }
 
 #[test]
-fn a_disk_that_refuses_is_a_fault_until_it_takes_the_same_record() {
+fn failed_write_is_a_fault_until_retry_succeeds() {
     let now = now();
     let mut machine = machine(now);
     assert!(machine.fault().is_none() && machine.is_durable() && !machine.awaits_save());
-    machine.start.begin(Epoch(2));
+    machine.epoch_state.begin(Epoch(2));
     assert!(machine.awaits_save(), "its new start is not on disk");
     let save = machine.poll_save().unwrap();
     assert_eq!(save.record().epoch, Epoch(2));
@@ -253,22 +253,25 @@ fn a_disk_that_refuses_is_a_fault_until_it_takes_the_same_record() {
 }
 
 #[test]
-fn a_server_that_is_asked_in_vain_is_down_and_another_may_start() {
+fn unresponsive_server_is_down_and_another_may_start() {
     let now = now();
     let mut machine = machine(now);
-    machine.server_attests(blank("a"), now);
-    machine.server_attests(blank("a"), now);
+    machine.server_attests(empty_server_report("a"), now);
+    machine.server_attests(empty_server_report("a"), now);
     machine.finish_input(now);
     let up = |machine: &Machine| machine.founding().server.as_ref().unwrap().up;
     assert_eq!(up(&machine), Some(true));
     let other = "b".to_owned().try_into().unwrap();
     let codes = |decision: Decision| decision.reasons().iter().map(Reason::code).collect::<Vec<_>>();
     assert_eq!(codes(machine.server_asks(Some(&other), now)), ["another_server"]);
-    assert_eq!(codes(machine.server_begins(blank("b"), now)), ["another_server"]);
-    assert_ne!(codes(machine.server_asks(Some(&blank("a").server_id), now)), ["another_server"]);
-    let own = machine.founding().decision_for(Some(&blank("a").server_id));
+    assert_eq!(codes(machine.server_begins(empty_server_report("b"), now)), ["another_server"]);
+    assert_ne!(
+        codes(machine.server_asks(Some(&empty_server_report("a").server_id), now)),
+        ["another_server"]
+    );
+    let own = machine.founding().decision_for(Some(&empty_server_report("a").server_id));
     assert_eq!(own, machine.founding().decision);
-    machine.server_attests(blank("b"), now);
+    machine.server_attests(empty_server_report("b"), now);
     machine.finish_input(now);
     let index = machine.founding().index;
     machine.finish_input(now);
@@ -276,13 +279,13 @@ fn a_server_that_is_asked_in_vain_is_down_and_another_may_start() {
     machine.server_is_silent(now);
     machine.finish_input(now);
     let server = machine.founding().server.clone().unwrap();
-    assert_eq!((server.report, server.up), (blank("a"), Some(false)));
+    assert_eq!((server.report, server.up), (empty_server_report("a"), Some(false)));
     assert_eq!(machine.founding().index, index + 1);
     assert_ne!(codes(machine.server_asks(Some(&other), now)), ["another_server"]);
 }
 
 #[test]
-fn a_node_announces_the_zone_of_its_provider_unless_it_has_one() {
+fn provider_zone_is_used_unless_zone_tag_is_set() {
     let now = now();
     let mut machine = machine(now);
     let zone = |machine: &Machine| zone_of(&machine.gossip.own_metadata().tags);
@@ -305,7 +308,8 @@ fn a_node_announces_the_zone_of_its_provider_unless_it_has_one() {
 fn established(now: Instant) -> Machine {
     let mut machine = machine(now);
     assert!(machine.has_aged(now), "while no cluster is known, facts are looked at in any case");
-    let report = ServerReport { has_state: true, cluster_id: Some([7; 16].into()), ..blank("a") };
+    let report =
+        ServerReport { has_state: true, cluster_id: Some([7; 16].into()), ..empty_server_report("a") };
     machine.server_attests(report.clone(), now);
     machine.server_attests(report, now);
     assert!(!machine.is_durable(), "its word is not on disk");
@@ -315,7 +319,7 @@ fn established(now: Instant) -> Machine {
 }
 
 #[test]
-fn a_silence_of_the_server_is_noticed_without_any_input() {
+fn missed_heartbeats_are_detected_without_input() {
     let now = now();
     let mut machine = established(now);
     assert!(!machine.has_aged(now));
@@ -330,24 +334,27 @@ fn a_silence_of_the_server_is_noticed_without_any_input() {
 }
 
 #[test]
-fn others_are_told_of_the_cluster_and_of_the_server_and_its_agent_accounts_for_it() {
+fn metadata_and_status_report_reflect_cluster_and_server_state() {
     let now = now();
     let machine = established(now);
     let news = machine.gossip.own_metadata().founding;
     assert_eq!((news.cluster_id, news.attestation), (Some([7; 16].into()), Attestation::HoldsData));
-    assert_eq!(machine.account(now).server, State::Begun);
+    assert_eq!(machine.account(now).server, ReportedServerState::Begun);
     let mut waiting = self::machine(now);
-    assert_eq!(waiting.account(now).server, State::Unknown);
-    waiting.server_attests(blank("a"), now);
-    assert_eq!(waiting.account(now).server, State::Unknown, "nobody waits to start it");
-    waiting.server_attests(ServerReport { once: true, ..blank("a") }, now);
-    assert_eq!(waiting.account(now).server, State::Waiting);
+    assert_eq!(waiting.account(now).server, ReportedServerState::Unknown);
+    waiting.server_attests(empty_server_report("a"), now);
+    assert_eq!(waiting.account(now).server, ReportedServerState::Unknown, "nobody waits to start it");
+    waiting.server_attests(ServerReport { once: true, ..empty_server_report("a") }, now);
+    assert_eq!(waiting.account(now).server, ReportedServerState::Waiting);
 }
 
 #[test]
-fn contact_is_direct_for_three_rounds_of_probing_and_shown_as_gossip_knows_it() {
-    assert_eq!([3, 10].map(|members| sightings::direct_for(SECOND, members)), [9 * SECOND, 30 * SECOND]);
-    assert_eq!(sightings::direct_for(SECOND, 1), 5 * SECOND);
+fn direct_contact_lasts_three_probe_rounds_and_follows_gossip() {
+    assert_eq!(
+        [3, 10].map(|members| sightings::direct_contact_window(SECOND, members)),
+        [9 * SECOND, 30 * SECOND]
+    );
+    assert_eq!(sightings::direct_contact_window(SECOND, 1), 5 * SECOND);
     let now = now();
     let mut machine = machine(now);
     let member = Member { last_heard: Some(now), ..member(1, MemberStatus::Alive, [true; 2], now) };
@@ -357,9 +364,9 @@ fn contact_is_direct_for_three_rounds_of_probing_and_shown_as_gossip_knows_it() 
 }
 
 #[test]
-fn the_proof_of_a_founding_is_shown_and_made_once() {
+fn bootstrap_certificate_is_published_and_reused() {
     let mut now = now();
-    let mut machine = machine_of(1, now);
+    let mut machine = machine_expecting(1, now);
     while machine.founding().certificate.is_none() {
         now += SECOND / 10;
         machine.handle_timeout(now);
@@ -367,13 +374,13 @@ fn the_proof_of_a_founding_is_shown_and_made_once() {
         save(&mut machine, now);
     }
     let shown = machine.founding().certificate.clone().unwrap();
-    machine.review.mark_outdated();
+    machine.refresh_tracker.mark_outdated();
     machine.finish_input(now);
     assert!(Arc::ptr_eq(&shown, machine.founding().certificate.as_ref().unwrap()));
 }
 
 #[test]
-fn there_is_a_way_to_whoever_is_not_gone() {
+fn reachability_is_reported_only_for_active_members() {
     let now = now();
     let to = |status| way_to(&member(1, status, [true; 2], now)).map(|way| way.to);
     assert_eq!([MemberStatus::Alive, MemberStatus::Failed].map(to), [Some(id(1)), None]);
@@ -381,7 +388,7 @@ fn there_is_a_way_to_whoever_is_not_gone() {
 
 /// Without a gossip encryption key, an untrusted peer could otherwise request membership changes.
 #[test]
-fn a_question_is_answered_by_what_is_seen_here_and_wishes_are_taken_from_agents_of_voters() {
+fn answers_surveys_and_accepts_change_requests_only_from_voters() {
     let now = now();
     let (mut machine, mut other) = (established(now), machine(now));
     for (number, status) in [(1, MemberStatus::Alive), (2, MemberStatus::Failed)] {
@@ -398,22 +405,25 @@ fn a_question_is_answered_by_what_is_seen_here_and_wishes_are_taken_from_agents_
     machine.bootstrap.established(&report, now).unwrap();
     save(&mut machine, now);
     let take = |machine: &mut Machine, from, bytes: &[u8]| {
-        let Machine { council, gossip, membership, bootstrap, .. } = machine;
-        assert_eq!(councils::take(council, (gossip, membership, bootstrap), (from, bytes), now), Taken::Here);
+        let Machine { council: rpc, gossip, membership, bootstrap, .. } = machine;
+        assert_eq!(
+            councils::handle_rpc_message(rpc, (gossip, membership, bootstrap), (from, bytes), now),
+            RpcDispatch::Here
+        );
     };
     other.council.survey([id(0)].into(), &[id(0), id(1), id(2)].into(), now);
     let (_, question) = other.council.poll_talk().unwrap();
     take(&mut machine, id(1), &question);
     let (_, answer) = machine.council.poll_talk().unwrap();
     take(&mut other, id(0), &answer);
-    let Some(council::Event::Surveyed(_, accounts)) = other.council.poll_event() else { panic!("no end") };
-    let account = &accounts[&id(0)];
+    let Some(council::Event::Surveyed(_, reports)) = other.council.poll_event() else { panic!("no end") };
+    let account = &reports[&id(0)];
     assert_eq!([0, 1, 2].map(|number| account.has_away(id(number))), [false, false, true]);
     assert_eq!(account.ways.iter().map(|way| way.to).collect::<Vec<_>>(), [id(1)]);
     for (from, is_taken) in [(1, true), (2, false)] {
-        other.council.wish(id(0), council::Verb::Remove, "c".to_owned(), None);
-        let (_, wish) = other.council.poll_talk().unwrap();
-        take(&mut machine, id(from), &wish);
+        other.council.wish(id(0), council::ChangeOperation::Remove, "c".to_owned(), None);
+        let (_, request) = other.council.poll_talk().unwrap();
+        take(&mut machine, id(from), &request);
         assert_eq!(machine.council.poll_event().is_some(), is_taken);
     }
 }

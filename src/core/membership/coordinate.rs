@@ -8,7 +8,7 @@ pub const DIMENSIONS: usize = 3;
 
 /// Maximum distance from the origin along any axis, in microseconds. A round trip halfway around the world takes a
 /// tenth of this.
-const FARTHEST_US: i32 = 2_000_000;
+const MAX_DISTANCE_US: i32 = 2_000_000;
 /// Resolution of the height in microseconds, chosen so that it fits in two bytes. This allows an access link latency of
 /// up to 655 ms.
 const HEIGHT_UNIT_US: u32 = 10;
@@ -43,7 +43,7 @@ impl Coordinate {
         let position_us = position.map(|seconds| seconds * US_PER_SECOND);
         let height_units = height * US_PER_SECOND / f64::from(HEIGHT_UNIT_US);
         // NaN fails every range check.
-        let possible = position_us.iter().all(|us| us.abs() <= f64::from(FARTHEST_US))
+        let possible = position_us.iter().all(|us| us.abs() <= f64::from(MAX_DISTANCE_US))
             && (0.0..=f64::from(u16::MAX)).contains(&height_units)
             && (0.0..=1.0).contains(&error);
         if !possible {
@@ -96,7 +96,7 @@ impl Coordinate {
         // The arithmetic shift sign-extends each 24-bit value.
         let position_us =
             [[a, b, c], [d, e, f], [g, h, i]].map(|[a, b, c]| i32::from_be_bytes([a, b, c, 0]) >> 8);
-        if position_us.iter().any(|us| us.abs() > FARTHEST_US) {
+        if position_us.iter().any(|us| us.abs() > MAX_DISTANCE_US) {
             return Err(ImpossibleCoordinate);
         }
         Ok(Self { position_us, height_units: u16::from_be_bytes([high, low]), error_units })
@@ -116,7 +116,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bytes_are_read_as_written_or_refused(bytes: [u8; Coordinate::LEN]) {
+        fn arbitrary_bytes_round_trip_or_are_rejected(bytes: [u8; Coordinate::LEN]) {
             match Coordinate::from_bytes(&bytes) {
                 Ok(coordinate) => {
                     prop_assert_eq!(coordinate.to_bytes(), bytes);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn rejects_non_finite_and_out_of_range_values() {
         let new = |axis, height, error| Coordinate::new([0.0, axis, 0.0], height, error);
         assert!(new(-1.9, 0.6, 1.0).is_ok());
         for wrong in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY, 2.1, -2.1, 1e300] {
@@ -151,14 +151,14 @@ mod tests {
     }
 
     #[test]
-    fn the_farthest_place_is_one() {
-        let [_, bytes @ ..] = FARTHEST_US.to_be_bytes();
+    fn accepts_coordinate_at_maximum_distance() {
+        let [_, bytes @ ..] = MAX_DISTANCE_US.to_be_bytes();
         let farthest: Vec<u8> = bytes.into_iter().chain([0; Coordinate::LEN - 3]).collect();
         assert!(Coordinate::from_bytes(farthest.as_slice().try_into().unwrap()).is_ok());
     }
 
     #[test]
-    fn a_round_trip_is_the_distance_and_both_heights() {
+    fn round_trip_is_distance_plus_both_heights() {
         let one = Coordinate::new([0.003, 0.0, 0.0], 0.001, 0.1).unwrap();
         let other = Coordinate::new([0.0, -0.004, 0.0], 0.002, 0.1).unwrap();
         assert_eq!(one.round_trip(&other), Duration::from_millis(8));

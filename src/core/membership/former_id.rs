@@ -51,7 +51,7 @@ mod tests {
     use crate::signing::fixture::key;
 
     #[test]
-    fn a_former_id_resolves_only_if_it_is_unambiguous() {
+    fn former_id_resolves_only_if_unambiguous() {
         let former: NodeId = "0191b3a0-0000-7000-8000-000000000001".parse().unwrap();
         let [one, other] = [1, 2].map(|number| key(number).id());
         let tagged = |id| {

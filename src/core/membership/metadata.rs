@@ -21,12 +21,12 @@ pub struct Metadata {
     /// The node's user-defined tags.
     pub tags: Tags,
     /// A summary of the node's bootstrap state.
-    pub founding: FoundingNews,
+    pub founding: BootstrapSummary,
 }
 
 /// The gossiped summary of a node's bootstrap state. The full state is sent only on request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FoundingNews {
+pub struct BootstrapSummary {
     /// Id of the cluster that the node knows, if any.
     pub cluster_id: Option<ClusterId>,
     /// Version of the voter list that the node knows.
@@ -48,7 +48,7 @@ pub struct FoundingNews {
     pub has_voted: bool,
 }
 
-impl Default for FoundingNews {
+impl Default for BootstrapSummary {
     /// Returns the summary assumed for a node that has published none. To be safe, such a node is assumed to have
     /// voted.
     fn default() -> Self {
@@ -68,14 +68,14 @@ impl Default for FoundingNews {
 
 impl Metadata {
     /// Returns placeholder metadata for a node whose own has not arrived yet.
-    pub(crate) fn nameless(id: NodeId) -> Self {
+    pub(crate) fn placeholder(id: NodeId) -> Self {
         Self {
             name: id.to_string().parse().expect("a node id is a valid name"),
             role: Role::Observer,
             expect: None,
             endpoints: Endpoints::new(),
             tags: Tags::new(),
-            founding: FoundingNews::default(),
+            founding: BootstrapSummary::default(),
         }
     }
 }

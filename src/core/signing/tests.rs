@@ -18,7 +18,7 @@ fn name() -> ClusterName {
 }
 
 #[test]
-fn a_key_is_read_as_written_and_its_node_keeps_its_id() {
+fn key_round_trips_and_keeps_its_node_id() {
     let text = serde_json::to_string(&key(1)).unwrap();
     let again: NodeKey = serde_json::from_str(&text).unwrap();
     assert_eq!((again.id(), again.id() == key(2).id()), (key(1).id(), false));
@@ -27,7 +27,7 @@ fn a_key_is_read_as_written_and_its_node_keeps_its_id() {
 
 /// Verification must fail if any byte is altered, or if the cluster name or statement kind differs.
 #[test]
-fn a_statement_is_read_as_signed_and_by_no_other_name_kind_or_key() {
+fn verification_fails_for_altered_bytes_cluster_or_domain() {
     let signed = Signed::new(&key(1), &name(), Text("word".to_owned()));
     let bytes = minicbor::to_vec(&signed).unwrap();
     assert_eq!(minicbor::decode::<Signed<Text>>(&bytes).unwrap(), signed);
@@ -38,7 +38,7 @@ fn a_statement_is_read_as_signed_and_by_no_other_name_kind_or_key() {
         let read = minicbor::decode::<Signed<Text>>(&changed);
         assert!(read.is_err(), "byte {at} of {}", bytes.len());
     }
-    let seal = key(1).seal(Domain::Report, &name(), b"x");
+    let seal = key(1).sign(Domain::Report, &name(), b"x");
     assert_eq!(seal.signer(Domain::Report, &name(), b"x"), Ok(key(1).id()));
     assert_eq!(seal.signer(Domain::Word, &name(), b"x"), Err(Forged));
     assert_eq!(seal.signer(Domain::Report, &"other".parse().unwrap(), b"x"), Err(Forged));
@@ -47,7 +47,7 @@ fn a_statement_is_read_as_signed_and_by_no_other_name_kind_or_key() {
 }
 
 #[test]
-fn a_derived_secret_is_one_of_this_key_for_this_purpose() {
+fn derived_secret_depends_on_key_and_purpose() {
     let secret = |number, purpose| *key(number).derive(purpose);
     assert_eq!(secret(1, "a"), secret(1, "a"));
     assert_ne!(secret(1, "a"), secret(1, "b"));

@@ -2,13 +2,13 @@
 
 use zeroize::Zeroizing;
 
-use super::{Admitted, Encryption, Freshness, Key, Keyring, Kind, Wire, packet_id::BOOT};
+use super::{Encryption, Freshness, Key, Keyring, Kind, ReplayCheck, Wire, packet_id::BOOT_ID_LEN};
 use crate::node::ClusterName;
 
 fn wire(boot: u8, key: u8) -> Wire {
     let cluster: ClusterName = "chronik".parse().expect("it is a name");
     let keyring = Keyring::single(Key::new(Zeroizing::new([key; Key::LEN])));
-    Wire::new(cluster, Some(Encryption { keyring, boot: [boot; BOOT] }))
+    Wire::new(cluster, Some(Encryption { keyring, boot: [boot; BOOT_ID_LEN] }))
 }
 
 /// Checks that arbitrary bytes never decrypt, and that an encrypted packet decrypts only with the right key, is
@@ -23,8 +23,11 @@ pub(crate) fn sealed(data: &[u8]) {
     let packet = a.seal(addr, kind, payload);
     let opened = b.open(&packet).expect("it was sealed for this cluster");
     assert_eq!((opened.kind, &*opened.payload), (kind, payload));
-    assert!(matches!(b.admit_request(&opened), Admitted::Doubtful), "a request counts that proves nothing");
-    assert_eq!(b.check_and_mark(opened.origin), Freshness::Stranger);
+    assert!(
+        matches!(b.admit_request(&opened), ReplayCheck::PossibleReplay),
+        "a request counts that proves nothing"
+    );
+    assert_eq!(b.check_and_mark(opened.origin), Freshness::UnknownSender);
     b.admit(opened.origin);
     assert_eq!(b.check_and_mark(opened.origin), Freshness::Replayed);
     assert!(stranger.open(&packet).is_err(), "it opens under another key");
@@ -37,13 +40,13 @@ pub(crate) fn sealed(data: &[u8]) {
     let opened = b.open(&request).expect("it was sealed for this cluster");
     let challenge = b.seal_reply(Kind::Challenge, &[], opened.origin);
     let mut copy = challenge.to_vec();
-    let opened = a.open_whole(&mut copy, asked).expect("it answers that request");
-    a.note_answer(addr, opened.origin);
+    let opened = a.open_in_place(&mut copy, asked).expect("it answers that request");
+    a.record_response(addr, opened.origin);
     let (request, _) = a.seal_request(addr, None, payload);
     let opened = b.open(&request).expect("it was sealed for this cluster");
     let admitted = b.admit_request(&opened);
     assert!(
-        matches!(admitted, Admitted::New(asked) if asked == payload),
+        matches!(admitted, ReplayCheck::Fresh(asked) if asked == payload),
         "a request with its proof does not count"
     );
 }

@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_keyring_reads_as_it_is_written() {
+    fn keyring_round_trips_through_text() {
         let text = format!("# the new one\n\n{}\r\n {} \n", *key(1).to_text(), *key(2).to_text());
         let keyring = Keyring::parse(&text).unwrap();
         assert_eq!(keyring.ids().collect::<Vec<_>>(), [key(1).id(), key(2).id()]);
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_keyring_is_named_by_its_line_and_never_shown() {
+    fn parse_error_names_line_without_revealing_keys() {
         let one = key(1).to_text();
         assert_eq!(Keyring::parse("#\n"), Err(KeyError::Empty));
         assert_eq!(Keyring::parse(&format!("{}\n{}", *one, *one)), Err(KeyError::Twice(key(1).id())));
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_come_send_and_go() {
+    fn installs_promotes_and_removes_keys() {
         let mut keyring = Keyring::single(key(1));
         let ids = |keyring: &Keyring| keyring.ids().collect::<Vec<_>>();
         keyring.install(key(2)).unwrap();
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_is_eight_hexadecimal_digits() {
+    fn key_id_is_eight_hexadecimal_digits() {
         assert_eq!("00ff10ab".parse(), Ok(KeyId([0, 255, 16, 171])));
         assert_eq!(KeyId([0, 255, 16, 171]).to_string(), "00ff10ab");
         assert_eq!(KeyId::from_bytes([0, 255, 16, 171]).to_bytes(), [0, 255, 16, 171]);
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_done_once_the_keys_are_as_it_leaves_them() {
+    fn key_change_is_done_only_after_it_is_applied() {
         let mut keyring = Keyring::single(key(1));
         for change in
             [KeyChange::Install(key(2)), KeyChange::Use(key(2).id()), KeyChange::Remove(key(1).id())]

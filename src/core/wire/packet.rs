@@ -17,9 +17,9 @@ pub(super) const LONG_VERSION: u8 = 3;
 /// so datagrams are not fragmented, even in tunnels and overlay networks.
 pub const MAX_DATAGRAM: usize = 1232;
 /// Length of an unencrypted packet's checksum, in bytes.
-pub(super) const CHECKSUM: usize = 4;
+pub(super) const CHECKSUM_LEN: usize = 4;
 /// Maximum overhead of the unencrypted envelope: four header bytes, the longest cluster name and the checksum.
-pub(super) const MAX_PLAIN_ENVELOPE: usize = 4 + 32 + CHECKSUM;
+pub(super) const MAX_PLAIN_ENVELOPE: usize = 4 + 32 + CHECKSUM_LEN;
 /// Maximum datagram payload. It does not depend on the cluster name, so all agents agree on it. The encrypted envelope
 /// is five bytes longer than the largest unencrypted one, but still fits because every SWIM message is shortened by
 /// twenty bytes before it is wrapped.
@@ -62,16 +62,16 @@ impl Kind {
 
 /// An unwrapped packet: its kind, payload and origin.
 #[derive(Debug)]
-pub(crate) struct Opened<'a> {
+pub(crate) struct OpenedPacket<'a> {
     pub(crate) kind: Kind,
     pub(crate) payload: Cow<'a, [u8]>,
     /// The packet's id and encryption key; `None` if encryption is off.
-    pub(crate) origin: Option<Origin>,
+    pub(crate) origin: Option<PacketOrigin>,
 }
 
 /// The id of an encrypted packet, and the key that it was encrypted with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Origin {
+pub(crate) struct PacketOrigin {
     /// The packet's id, which also identifies the sending process.
     pub(crate) packet: PacketId,
     /// Id of the key that the packet was encrypted with.
@@ -80,9 +80,9 @@ pub(crate) struct Origin {
 
 /// The result of the replay check on a request.
 #[derive(Debug)]
-pub(crate) enum Admitted<'a> {
+pub(crate) enum ReplayCheck<'a> {
     /// The request is fresh and may be executed. Contains its payload.
-    New(&'a [u8]),
+    Fresh(&'a [u8]),
     /// The request may be a replay and must not be executed.
-    Doubtful,
+    PossibleReplay,
 }

@@ -9,13 +9,13 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
     error::WireError,
-    packet::{CHECKSUM, Kind, MAGIC, MAX_PLAIN_ENVELOPE, PLAIN_VERSION},
+    packet::{CHECKSUM_LEN, Kind, MAGIC, MAX_PLAIN_ENVELOPE, PLAIN_VERSION},
 };
 use crate::node::ClusterName;
 
 /// Returns the number of bytes that the envelope adds to a payload.
 pub(super) fn overhead(cluster: &ClusterName) -> usize {
-    4 + cluster.as_str().len() + CHECKSUM
+    4 + cluster.as_str().len() + CHECKSUM_LEN
 }
 
 /// Wraps `payload` for `cluster`.
@@ -44,7 +44,7 @@ pub fn open<'a>(cluster: &ClusterName, packet: &'a [u8]) -> Result<(Kind, &'a [u
         return Err(WireError::Version(*version));
     }
     let (name, rest) = rest.split_at_checked(usize::from(*name_length)).ok_or(WireError::Foreign)?;
-    let (sum, payload) = rest.split_first_chunk::<CHECKSUM>().ok_or(WireError::Foreign)?;
+    let (sum, payload) = rest.split_first_chunk::<CHECKSUM_LEN>().ok_or(WireError::Foreign)?;
     if u32::from_be_bytes(*sum) != checksum(&packet[..4 + name.len()], payload) {
         return Err(WireError::Damaged);
     }
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_opens_only_in_its_own_cluster() {
+    fn packet_opens_only_in_its_own_cluster() {
         let packet = seal(&cluster("a"), Kind::Swim, b"payload");
         assert_eq!(packet.len(), overhead(&cluster("a")) + b"payload".len());
         assert_eq!(open(&cluster("a"), &packet), Ok((Kind::Swim, &b"payload"[..])));
@@ -82,17 +82,17 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_of_no_known_kind_is_foreign_to_every_cluster() {
+    fn unknown_packet_kind_is_foreign_in_every_cluster() {
         let mut packet = seal(&cluster("a"), Kind::Swim, b"payload").to_vec();
         packet[2] = 0xff;
         let sum = checksum(&packet[..5], b"payload").to_be_bytes();
-        packet[5..5 + CHECKSUM].copy_from_slice(&sum);
+        packet[5..5 + CHECKSUM_LEN].copy_from_slice(&sum);
         assert_eq!(open(&cluster("a"), &packet), Err(WireError::Foreign));
         assert_eq!(open(&cluster("b"), &packet), Err(WireError::Foreign));
     }
 
     #[test]
-    fn a_packet_that_is_cut_short_or_has_wrong_bits_is_refused() {
+    fn rejects_truncated_or_corrupted_packet() {
         let packet = seal(&cluster("chronik"), Kind::Request, b"xyz");
         for length in 0..packet.len() {
             let error = open(&cluster("chronik"), &packet[..length]).unwrap_err();
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_strays_here_is_foreign() {
+    fn rejects_stray_traffic_and_unknown_version() {
         assert_eq!(open(&cluster("chronik"), b"GET / HTTP/1.1\r\n\r\n"), Err(WireError::Foreign));
         assert_eq!(open(&cluster("chronik"), &[MAGIC, 9, 1, 0]), Err(WireError::Version(9)));
     }

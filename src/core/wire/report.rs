@@ -7,13 +7,13 @@ use crate::node::NodeId;
 
 /// The status of gossip encryption on this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Secrecy {
+pub struct EncryptionStatus {
     /// Ids of the keys, the primary one first; empty if gossip is not encrypted.
     pub keys: Vec<KeyId>,
     /// The error from the last keyring change or key file reload, if it failed.
     pub trouble: Option<String>,
     /// The most recent sender that shares no gossip key with this agent.
-    pub stranger: Option<Stranger>,
+    pub stranger: Option<ForeignSender>,
 }
 
 /// State of a keyring.
@@ -38,7 +38,7 @@ pub struct MemberKeys {
 
 /// A sender whose packets cannot be read: an agent with a different key or no key, or an attacker.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stranger {
+pub struct ForeignSender {
     /// Source address of the packet.
     pub from: SocketAddr,
     /// The reason that the packet was rejected.

@@ -47,20 +47,20 @@ use super::{
     error::WireError,
     key::{Key, KeyId, Keyring},
     packet::{
-        Admitted, Kind, LONG_FRAME, LONG_VERSION, MAGIC, MAX_DATAGRAM, MAX_PAYLOAD, Opened, Origin,
-        PLAIN_VERSION, SEALED_VERSION,
+        Kind, LONG_FRAME, LONG_VERSION, MAGIC, MAX_DATAGRAM, MAX_PAYLOAD, OpenedPacket, PLAIN_VERSION,
+        PacketOrigin, ReplayCheck, SEALED_VERSION,
     },
-    packet_id::{BOOT, BootId, MAX_NUMBER, NUMBER, PacketId},
-    senders::{Freshness, Senders},
+    packet_id::{BOOT_ID_LEN, BootId, MAX_NUMBER, NUMBER_LEN, PacketId},
+    senders::{Freshness, ReplayWindows},
 };
 use crate::node::ClusterName;
 
 /// Length of the header, which is everything before the ciphertext, in bytes.
-const HEAD: usize = 3 + 4 + BOOT + NUMBER;
+const HEADER_LEN: usize = 3 + 4 + BOOT_ID_LEN + NUMBER_LEN;
 /// Length of the Poly1305 authentication tag, in bytes.
-const TAG: usize = 16;
+const TAG_LEN: usize = 16;
 /// Total overhead of the encrypted envelope, in bytes.
-const OVERHEAD: usize = HEAD + TAG;
+const OVERHEAD: usize = HEADER_LEN + TAG_LEN;
 // foca fills a message up to MAX_PAYLOAD, and it is then shortened by twenty bytes.
 const _: () = assert!(MAX_PAYLOAD - 20 + OVERHEAD <= MAX_DATAGRAM);
 const _: () = assert!(OVERHEAD <= 45);
@@ -76,7 +76,7 @@ pub struct Encryption {
 }
 
 /// An encrypted packet and its id.
-pub(super) struct Sealed {
+pub(super) struct SealedPacket {
     pub(super) packet: Bytes,
     pub(super) id: PacketId,
 }
@@ -95,14 +95,20 @@ pub(super) struct Sealer {
     sent: u64,
     /// Lowest number of our own packets that an unknown sender may quote as proof of freshness. Earlier packets predate
     /// the last eviction from the replay table.
-    proves_from: u64,
-    senders: Senders,
+    min_fresh_number: u64,
+    replay_windows: ReplayWindows,
 }
 
 impl Sealer {
     pub(super) fn new(encryption: Encryption) -> Self {
         let Encryption { keyring, boot } = encryption;
-        Self { keyring, boot: BootId(boot), sent: 0, proves_from: 1, senders: Senders::default() }
+        Self {
+            keyring,
+            boot: BootId(boot),
+            sent: 0,
+            min_fresh_number: 1,
+            replay_windows: ReplayWindows::default(),
+        }
     }
 
     pub(super) fn keyring(&self) -> &Keyring {
@@ -117,7 +123,7 @@ impl Sealer {
         if self.sent == MAX_NUMBER {
             let digest = Sha256::digest(self.boot.0);
             self.boot = BootId(digest.first_chunk().copied().unwrap_or_default());
-            (self.sent, self.proves_from) = (0, 1);
+            (self.sent, self.min_fresh_number) = (0, 1);
         }
         self.sent += 1;
         PacketId { boot: self.boot, number: self.sent }
@@ -132,28 +138,31 @@ impl Sealer {
         kind: Kind,
         payload: &[&[u8]],
         request: Option<PacketId>,
-    ) -> Sealed {
+    ) -> SealedPacket {
         let packet_id = self.next();
         let key = key.and_then(|id| self.keyring.get(id)).unwrap_or_else(|| self.keyring.sending());
         let length: usize = payload.iter().map(|part| part.len()).sum();
-        let mut packet = BytesMut::with_capacity(OVERHEAD + TAG + length);
+        let mut packet = BytesMut::with_capacity(OVERHEAD + TAG_LEN + length);
         let is_long = OVERHEAD + length >= LONG_FRAME;
         packet.put_slice(&[MAGIC, if is_long { LONG_VERSION } else { SEALED_VERSION }, kind as u8]);
         packet.put_slice(&key.id().0);
         packet.put_slice(&packet_id.to_bytes());
         if is_long {
-            let (nonce, aad) =
-                proof(packet_id, &associated(&packet, cluster, request), OVERHEAD + TAG + length);
+            let (nonce, aad) = header_tag_input(
+                packet_id,
+                &associated_data(&packet, cluster, request),
+                OVERHEAD + TAG_LEN + length,
+            );
             let tag = cipher(key).encrypt_inout_detached(&nonce, &aad, InOutBuf::from(&mut [][..]));
             packet.put_slice(&tag.expect("nothing is shorter than 256 GiB"));
         }
-        let (aad, start) = (associated(&packet, cluster, request), packet.len());
+        let (aad, start) = (associated_data(&packet, cluster, request), packet.len());
         payload.iter().for_each(|part| packet.put_slice(part));
         let tag = cipher(key)
             .encrypt_inout_detached(&packet_id.nonce(), &aad, InOutBuf::from(&mut packet[start..]))
             .expect("a packet is shorter than 256 GiB");
         packet.put_slice(&tag);
-        Sealed { packet: packet.freeze(), id: packet_id }
+        SealedPacket { packet: packet.freeze(), id: packet_id }
     }
 
     /// Decrypts a packet in place, since there may be no memory to spare for a copy of a long frame. For a response,
@@ -167,13 +176,13 @@ impl Sealer {
         cluster: &ClusterName,
         packet: &'a mut [u8],
         request: Option<PacketId>,
-    ) -> Result<Opened<'a>, WireError> {
+    ) -> Result<OpenedPacket<'a>, WireError> {
         let [MAGIC, version, kind, rest @ ..] = &*packet else {
             return Err(WireError::Foreign);
         };
         let start = match *version {
-            SEALED_VERSION if packet.len() < LONG_FRAME => HEAD,
-            LONG_VERSION => HEAD + TAG,
+            SEALED_VERSION if packet.len() < LONG_FRAME => HEADER_LEN,
+            LONG_VERSION => HEADER_LEN + TAG_LEN,
             PLAIN_VERSION => return Err(WireError::Plain),
             // A long frame with version 2 comes from an older agent, which authenticates frames only at their end.
             other => return Err(WireError::Version(other)),
@@ -182,49 +191,53 @@ impl Sealer {
         let packet_id = rest.first_chunk::<{ PacketId::LEN }>().ok_or(WireError::Foreign)?;
         let (kind, id, packet_id) = (Kind::from_byte(*kind), KeyId(*id), PacketId::from_bytes(packet_id));
         let (head, rest) = packet.split_at_mut_checked(start).ok_or(WireError::Foreign)?;
-        let (payload, tag) = rest.split_last_chunk_mut::<TAG>().ok_or(WireError::Foreign)?;
+        let (payload, tag) = rest.split_last_chunk_mut::<TAG_LEN>().ok_or(WireError::Foreign)?;
         let key = self.keyring.get(id).ok_or(WireError::UnknownKey(id))?;
         cipher(key)
             .decrypt_inout_detached(
                 &packet_id.nonce(),
-                &associated(head, cluster, request),
+                &associated_data(head, cluster, request),
                 InOutBuf::from(&mut *payload),
                 &Tag::from(*tag),
             )
             .map_err(|_| WireError::Forged(id))?;
         let kind = kind.ok_or(WireError::Foreign)?;
-        Ok(Opened { kind, payload: (&*payload).into(), origin: Some(Origin { packet: packet_id, key: id }) })
+        Ok(OpenedPacket {
+            kind,
+            payload: (&*payload).into(),
+            origin: Some(PacketOrigin { packet: packet_id, key: id }),
+        })
     }
 
-    /// See [`Senders::check_and_mark`].
+    /// See [`ReplayWindows::check_and_mark`].
     pub(super) fn check_and_mark(&mut self, packet: PacketId) -> Freshness {
-        self.senders.check_and_mark(packet)
+        self.replay_windows.check_and_mark(packet)
     }
 
-    /// See [`Senders::admit`]. If this evicts a sender, our earlier packets no longer count as proof of freshness.
+    /// See [`ReplayWindows::admit`]. If this evicts a sender, our earlier packets no longer count as proof of freshness.
     pub(super) fn admit(&mut self, packet: PacketId) {
-        if self.senders.admit(packet).is_some() {
-            self.proves_from = self.sent + 1;
+        if self.replay_windows.admit(packet).is_some() {
+            self.min_fresh_number = self.sent + 1;
         }
     }
 
     /// See [`super::Wire::admit_request`].
-    pub(super) fn admit_request<'a>(&mut self, packet: PacketId, payload: &'a [u8]) -> Admitted<'a> {
+    pub(super) fn admit_request<'a>(&mut self, packet: PacketId, payload: &'a [u8]) -> ReplayCheck<'a> {
         let Some((proof, asked)) = payload.split_first_chunk::<{ PacketId::LEN }>() else {
-            return Admitted::Doubtful;
+            return ReplayCheck::PossibleReplay;
         };
         let proof = PacketId::from_bytes(proof);
         // Without this check, a recorded request to one member could be sent to another.
         if proof.boot != self.boot {
-            return Admitted::Doubtful;
+            return ReplayCheck::PossibleReplay;
         }
         match self.check_and_mark(packet) {
-            Freshness::New => Admitted::New(asked),
-            Freshness::Stranger if (self.proves_from..=self.sent).contains(&proof.number) => {
+            Freshness::New => ReplayCheck::Fresh(asked),
+            Freshness::UnknownSender if (self.min_fresh_number..=self.sent).contains(&proof.number) => {
                 self.admit(packet);
-                Admitted::New(asked)
+                ReplayCheck::Fresh(asked)
             }
-            Freshness::Stranger | Freshness::Replayed => Admitted::Doubtful,
+            Freshness::UnknownSender | Freshness::Replayed => ReplayCheck::PossibleReplay,
         }
     }
 }
@@ -252,20 +265,21 @@ impl Gate {
         length: usize,
         request: Option<PacketId>,
     ) -> Option<bool> {
-        let (head, rest) = begin.split_at_checked(HEAD)?;
+        let (head, rest) = begin.split_at_checked(HEADER_LEN)?;
         let [MAGIC, LONG_VERSION, _, fields @ ..] = head else { return None };
         let (id, fields) = fields.split_first_chunk::<4>()?;
         let packet_id = PacketId::from_bytes(fields.first_chunk()?);
-        let (nonce, aad) = proof(packet_id, &associated(head, &self.cluster, request), length);
+        let (nonce, aad) =
+            header_tag_input(packet_id, &associated_data(head, &self.cluster, request), length);
         let (cipher, tag) = (cipher(keyring.get(KeyId(*id))?), Tag::from(*rest.first_chunk()?));
         Some(cipher.decrypt_inout_detached(&nonce, &aad, InOutBuf::from(&mut [][..]), &tag).is_ok())
     }
 }
 
 /// Returns the nonce and associated data for a long frame's header tag, which proves that the sender has the key.
-fn proof(packet_id: PacketId, associated: &[u8], length: usize) -> (XNonce, Vec<u8>) {
+fn header_tag_input(packet_id: PacketId, associated: &[u8], length: usize) -> (XNonce, Vec<u8>) {
     let mut nonce = packet_id.nonce();
-    nonce[BOOT] = 1;
+    nonce[BOOT_ID_LEN] = 1;
     (nonce, [associated, &(length as u64).to_be_bytes()].concat())
 }
 
@@ -274,12 +288,12 @@ fn cipher(key: &Key) -> XChaCha20Poly1305 {
 }
 
 /// Builds the AEAD associated data: the header, the length-prefixed cluster name and, for a response, the request's id.
-fn associated(head: &[u8], cluster: &ClusterName, request: Option<PacketId>) -> Vec<u8> {
+fn associated_data(head: &[u8], cluster: &ClusterName, request: Option<PacketId>) -> Vec<u8> {
     // Clusters that share a key must be able to tell each other their names.
     let is_name_exchange = head.get(2) == Some(&(Kind::Refusal as u8));
     let name = if is_name_exchange { &[] } else { cluster.as_str().as_bytes() };
     let length = u8::try_from(name.len()).expect("a cluster name has at most 32 bytes");
-    let mut all = Vec::with_capacity(HEAD + 1 + name.len() + PacketId::LEN);
+    let mut all = Vec::with_capacity(HEADER_LEN + 1 + name.len() + PacketId::LEN);
     all.extend_from_slice(head);
     all.push(length);
     all.extend_from_slice(name);
@@ -305,18 +319,19 @@ mod tests {
     }
 
     fn sealer(boot: u8, key_number: u8) -> Sealer {
-        Sealer::new(Encryption { keyring: Keyring::single(key(key_number)), boot: [boot; BOOT] })
+        Sealer::new(Encryption { keyring: Keyring::single(key(key_number)), boot: [boot; BOOT_ID_LEN] })
     }
 
     #[test]
-    fn a_packet_opens_in_its_own_cluster_and_direction_only() {
+    fn packet_opens_only_in_its_own_cluster_and_direction() {
         let (mut a, b) = (sealer(1, 1), sealer(2, 1));
-        let Sealed { packet, id } = a.seal(&cluster("chronik"), None, Kind::Swim, &[b"pay", b"load"], None);
+        let SealedPacket { packet, id } =
+            a.seal(&cluster("chronik"), None, Kind::Swim, &[b"pay", b"load"], None);
         assert_eq!(packet.len(), 7 + OVERHEAD);
         let mut copy = packet.to_vec();
         let opened = b.open(&cluster("chronik"), &mut copy, None).unwrap();
         assert_eq!((opened.kind, &*opened.payload), (Kind::Swim, &b"payload"[..]));
-        assert_eq!(opened.origin, Some(Origin { packet: id, key: key(1).id() }));
+        assert_eq!(opened.origin, Some(PacketOrigin { packet: id, key: key(1).id() }));
         // A name that is a prefix or an extension of the cluster name must be rejected too.
         for other in ["chronic", "chroni", "chronika"] {
             let error = b.open(&cluster(other), &mut packet.to_vec(), None).unwrap_err();
@@ -334,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_frame_shows_from_its_first_bytes_that_its_sender_has_the_key() {
+    fn long_frame_is_authenticated_from_its_first_bytes() {
         let (mut a, name) = (sealer(1, 1), cluster("chronik"));
         let gate = |key_number, name: &str| Gate {
             cluster: cluster(name),
@@ -342,13 +357,13 @@ mod tests {
         };
         let request = a.seal(&name, None, Kind::Request, &[b"?"], None).id;
         let longest = LONG_FRAME - OVERHEAD - 1;
-        for (payload, more) in [(0, 0), (longest, 0), (longest + 1, TAG), (100_000, TAG)] {
+        for (payload, more) in [(0, 0), (longest, 0), (longest + 1, TAG_LEN), (100_000, TAG_LEN)] {
             let sealed = a.seal(&name, None, Kind::Reply, &[&vec![7; payload]], Some(request)).packet;
             assert_eq!(sealed.len(), payload + OVERHEAD + more);
             let mut copy = sealed.to_vec();
             let opened = sealer(2, 1).open(&name, &mut copy, Some(request)).unwrap();
             assert_eq!(&*opened.payload, vec![7; payload]);
-            let begin = &sealed[..sealed.len().min(HEAD + TAG)];
+            let begin = &sealed[..sealed.len().min(HEADER_LEN + TAG_LEN)];
             let is_long = more > 0;
             assert!(gate(1, "chronik").admits(begin, sealed.len(), Some(request)));
             assert_eq!(gate(2, "chronik").admits(begin, sealed.len(), Some(request)), !is_long);
@@ -362,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_frame_of_an_agent_before_that_is_told_from_one_under_a_wrong_key() {
+    fn long_frame_from_older_agent_is_a_version_error() {
         let (mut a, name) = (sealer(1, 1), cluster("chronik"));
         let mut frame = a.seal(&name, None, Kind::Reply, &[&[7; 2 * LONG_FRAME]], None).packet.to_vec();
         frame[1] = SEALED_VERSION;
@@ -374,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_opens_for_its_own_request_only() {
+    fn response_opens_only_for_its_own_request() {
         let (mut a, mut b) = (sealer(1, 1), sealer(2, 1));
         let name = cluster("chronik");
         let request = a.seal(&name, None, Kind::Request, &[b"?"], None).id;
@@ -388,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_request_proves_is_for_one_process_and_one_time() {
+    fn request_is_accepted_once_and_only_by_intended_process() {
         let (mut a, mut b, mut c) = (sealer(1, 1), sealer(2, 1), sealer(3, 1));
         let name = cluster("chronik");
         let challenge = b.seal(&name, None, Kind::Challenge, &[], None).id.to_bytes();
@@ -397,11 +412,11 @@ mod tests {
             let mut copy = request.to_vec();
             let opened = sealer.open(&cluster("chronik"), &mut copy, None).unwrap();
             let packet = opened.origin.unwrap().packet;
-            matches!(sealer.admit_request(packet, &opened.payload), Admitted::New(b"ask"))
+            matches!(sealer.admit_request(packet, &opened.payload), ReplayCheck::Fresh(b"ask"))
         };
         // `c` must reject a request meant for `b`, even though it knows the sender.
         c.admit(PacketId { number: 0, ..PacketId::from_bytes(&challenge) });
-        c.admit(PacketId { boot: BootId([1; BOOT]), number: 0 });
+        c.admit(PacketId { boot: BootId([1; BOOT_ID_LEN]), number: 0 });
         assert!(!admitted(&mut c), "asked of another");
         assert!(admitted(&mut b));
         assert!(!admitted(&mut b), "asked again");
@@ -409,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sent_before_a_sender_was_forgotten_proves_nothing() {
+    fn freshness_proof_from_before_eviction_is_rejected() {
         let (mut a, mut b, name) = (sealer(1, 1), sealer(2, 1), cluster("chronik"));
         let challenge = |b: &mut Sealer| b.seal(&name, None, Kind::Challenge, &[], None).id.to_bytes();
         let old = challenge(&mut b);
@@ -420,12 +435,12 @@ mod tests {
             let request = a.seal(&name, None, Kind::Request, &[&proof, b"ask"], None);
             let mut copy = request.packet.to_vec();
             let opened = b.open(&name, &mut copy, None).unwrap();
-            assert_eq!(matches!(b.admit_request(request.id, &opened.payload), Admitted::New(_)), is_new);
+            assert_eq!(matches!(b.admit_request(request.id, &opened.payload), ReplayCheck::Fresh(_)), is_new);
         }
     }
 
     #[test]
-    fn no_number_comes_twice_under_one_boot_id() {
+    fn boot_id_changes_when_packet_numbers_run_out() {
         let mut sealer = sealer(1, 1);
         let first = sealer.next();
         sealer.sent = MAX_NUMBER - 1;
@@ -438,7 +453,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_is_changed_or_cut_off_is_noticed(
+        fn rejects_modified_or_truncated_packet(
             payload in proptest::collection::vec(any::<u8>(), 0..64),
             bit in 0_usize..(64 + OVERHEAD) * 8,
             length in 0_usize..64 + OVERHEAD,

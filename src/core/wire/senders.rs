@@ -21,19 +21,19 @@ pub(crate) enum Freshness {
     /// The packet was seen before, or is older than the replay window.
     Replayed,
     /// The sender of the packet is unknown.
-    Stranger,
+    UnknownSender,
 }
 
 /// One sender's replay window: a bit for each recent packet number up to `top`, set if that packet was seen.
 #[derive(Debug)]
-struct Window {
+struct ReplayWindow {
     top: u64,
     seen: [u64; WORDS],
     /// Value of the use counter when this window last accepted a packet, for least-recently-used eviction.
     used: u64,
 }
 
-impl Window {
+impl ReplayWindow {
     /// Creates a window in which every number up to `top` counts as seen.
     fn after(top: u64) -> Self {
         Self { top, seen: [u64::MAX; WORDS], used: 0 }
@@ -56,40 +56,40 @@ impl Window {
     }
 
     fn is_set(&self, number: u64) -> bool {
-        let (word, bit) = place(number);
+        let (word, bit) = bit_position(number);
         self.seen[word] & bit != 0
     }
 
     fn mark(&mut self, number: u64) {
-        let (word, bit) = place(number);
+        let (word, bit) = bit_position(number);
         self.seen[word] |= bit;
     }
 
     fn clear(&mut self, number: u64) {
-        let (word, bit) = place(number);
+        let (word, bit) = bit_position(number);
         self.seen[word] &= !bit;
     }
 }
 
-fn place(number: u64) -> (usize, u64) {
+fn bit_position(number: u64) -> (usize, u64) {
     let at = number % WINDOW;
     (usize::try_from(at / 64).expect("below the window's size"), 1 << (at % 64))
 }
 
 /// The replay windows of all senders that are or recently were running.
 #[derive(Debug, Default)]
-pub(super) struct Senders {
-    windows: BTreeMap<BootId, Window>,
+pub(super) struct ReplayWindows {
+    windows: BTreeMap<BootId, ReplayWindow>,
     uses: u64,
 }
 
-impl Senders {
+impl ReplayWindows {
     /// Checks a packet against its sender's replay window and marks it as seen. Records nothing if the sender is
     /// unknown.
     pub(super) fn check_and_mark(&mut self, packet: PacketId) -> Freshness {
         self.uses += 1;
         let Some(window) = self.windows.get_mut(&packet.boot) else {
-            return Freshness::Stranger;
+            return Freshness::UnknownSender;
         };
         if !window.try_mark(packet.number) {
             return Freshness::Replayed;
@@ -101,7 +101,7 @@ impl Senders {
     /// Starts tracking a sender from this packet on. If the table is full, evicts the least recently active sender and
     /// returns its boot id.
     pub(super) fn admit(&mut self, packet: PacketId) -> Option<BootId> {
-        if self.check_and_mark(packet) != Freshness::Stranger {
+        if self.check_and_mark(packet) != Freshness::UnknownSender {
             return None;
         }
         let longest_silent =
@@ -110,7 +110,8 @@ impl Senders {
         if let Some(boot) = forgotten {
             self.windows.remove(&boot);
         }
-        self.windows.insert(packet.boot, Window { used: self.uses, ..Window::after(packet.number) });
+        self.windows
+            .insert(packet.boot, ReplayWindow { used: self.uses, ..ReplayWindow::after(packet.number) });
         forgotten
     }
 }
@@ -128,11 +129,11 @@ mod tests {
     }
 
     #[test]
-    fn packets_may_overtake_each_other_within_the_window_only() {
-        let mut senders = Senders::default();
-        assert_eq!(senders.check_and_mark(packet(1, 5)), Freshness::Stranger);
+    fn accepts_reordered_packets_only_within_window() {
+        let mut senders = ReplayWindows::default();
+        assert_eq!(senders.check_and_mark(packet(1, 5)), Freshness::UnknownSender);
         senders.admit(packet(1, 5));
-        let late = |senders: &mut Senders, number| senders.check_and_mark(packet(1, number));
+        let late = |senders: &mut ReplayWindows, number| senders.check_and_mark(packet(1, number));
         assert_eq!(late(&mut senders, 5), Freshness::Replayed);
         assert_eq!(late(&mut senders, 4), Freshness::Replayed, "sent before its sender was known");
         assert_eq!(late(&mut senders, 5 + WINDOW), Freshness::New);
@@ -144,8 +145,8 @@ mod tests {
     }
 
     #[test]
-    fn whoever_was_silent_longest_is_forgotten() {
-        let mut senders = Senders::default();
+    fn evicts_least_recently_active_sender() {
+        let mut senders = ReplayWindows::default();
         for boot in 10..10 + MAX_SENDERS as u64 {
             assert_eq!(senders.admit(packet(boot, 1)), None);
         }
@@ -154,13 +155,13 @@ mod tests {
         assert_eq!(senders.admit(packet(2, 1)), Some(packet(12, 1).boot), "not the one that came last");
         assert_eq!(senders.windows.len(), MAX_SENDERS);
         assert_eq!(senders.check_and_mark(packet(10, 3)), Freshness::New);
-        assert_eq!(senders.check_and_mark(packet(11, 2)), Freshness::Stranger);
+        assert_eq!(senders.check_and_mark(packet(11, 2)), Freshness::UnknownSender);
     }
 
     proptest! {
         #[test]
-        fn no_number_is_new_twice(numbers in proptest::collection::vec(0..3 * WINDOW, 1..400)) {
-            let mut senders = Senders::default();
+        fn packet_number_is_accepted_at_most_once(numbers in proptest::collection::vec(0..3 * WINDOW, 1..400)) {
+            let mut senders = ReplayWindows::default();
             senders.admit(packet(1, 0));
             let (mut seen, mut top) = (BTreeSet::from([0]), 0);
             for number in numbers {

@@ -2,7 +2,7 @@
 
 use zeroize::Zeroizing;
 
-use super::{packet_id::BOOT, senders::MAX_SENDERS, *};
+use super::{packet_id::BOOT_ID_LEN, senders::MAX_SENDERS, *};
 
 fn key(number: u8) -> Key {
     Key::new(Zeroizing::new([number; Key::LEN]))
@@ -15,7 +15,7 @@ fn keyring(numbers: &[u8]) -> Keyring {
 
 /// Returns a `Wire` with these keys, the first of which is the primary key.
 fn wire(boot: u8, keys: &[u8]) -> Wire {
-    let encryption = Encryption { keyring: keyring(keys), boot: [boot; BOOT] };
+    let encryption = Encryption { keyring: keyring(keys), boot: [boot; BOOT_ID_LEN] };
     Wire::new("chronik".parse().unwrap(), Some(encryption))
 }
 
@@ -28,25 +28,25 @@ fn ids(numbers: &[u8]) -> Vec<KeyId> {
 }
 
 #[test]
-fn an_agent_that_missed_a_rotation_is_answered_under_its_own_key_while_there_is_that() {
+fn peer_that_missed_rotation_is_answered_with_its_key_while_installed() {
     let (mut new, mut old) = (wire(1, &[1, 2]), wire(2, &[2]));
     assert_eq!(new.keys_for(addr(1)), ids(&[2, 1]), "the likeliest last");
     let said = old.seal(addr(9), Kind::Swim, b"old");
     let origin = new.open(&said).unwrap().origin;
-    new.note_key(addr(1), origin);
+    new.record_key(addr(1), origin);
     assert_eq!(new.keys_for(addr(1)), ids(&[1, 2]));
     let answer = new.seal(addr(1), Kind::Swim, b"new");
     assert_eq!(old.open(&answer).unwrap().payload, &b"new"[..]);
     assert!(old.open(&new.seal(addr(2), Kind::Swim, b"new")).is_err());
     let own = new.seal(addr(2), Kind::Swim, b"x");
     let own = new.open(&own).unwrap().origin;
-    new.note_key(addr(1), own);
+    new.record_key(addr(1), own);
     assert_eq!(new.keys_for(addr(1)), ids(&[2, 1]), "it has the new one, too");
-    new.note_key(addr(1), origin);
+    new.record_key(addr(1), origin);
     new.set_keyring(keyring(&[2, 1]));
     new.set_keyring(keyring(&[1, 2]));
     assert_eq!(new.keys_for(addr(1)), ids(&[2, 1]), "the other key was the one that sends for a while");
-    new.note_key(addr(1), origin);
+    new.record_key(addr(1), origin);
     new.set_keyring(keyring(&[1, 2, 3]));
     assert_eq!(new.keys_for(addr(1)), ids(&[3, 1, 2]), "it is still the other one's");
     new.set_keyring(keyring(&[1, 3]));
@@ -54,14 +54,14 @@ fn an_agent_that_missed_a_rotation_is_answered_under_its_own_key_while_there_is_
 }
 
 #[test]
-fn what_is_kept_of_others_has_a_bound_and_goes_with_the_oldest_address() {
+fn per_peer_state_is_limited_and_evicts_lowest_address() {
     let (mut a, mut b) = (wire(1, &[1, 2]), wire(2, &[2]));
     let said = b.seal(addr(0), Kind::Reply, b"");
     let origin = a.open(&said).unwrap().origin;
-    let most = u32::try_from(MAX_SENDERS).unwrap();
-    (1..=most + 1).for_each(|number| a.note_answer(addr(number), origin));
+    let max = u32::try_from(MAX_SENDERS).unwrap();
+    (1..=max + 1).for_each(|number| a.record_response(addr(number), origin));
     assert_eq!((a.proofs.len(), a.other_keys.len()), (MAX_SENDERS, MAX_SENDERS));
-    a.note_answer(addr(9), origin);
+    a.record_response(addr(9), origin);
     assert!(
         a.proofs.contains_key(&addr(2)) && !a.proofs.contains_key(&addr(1)),
         "one that is known needs no room"
@@ -69,10 +69,10 @@ fn what_is_kept_of_others_has_a_bound_and_goes_with_the_oldest_address() {
 }
 
 #[test]
-fn an_agent_without_a_key_knows_a_packet_of_one_that_has_it() {
+fn agent_without_key_recognises_encrypted_packet() {
     let name: ClusterName = "chronik".parse().unwrap();
     let plain = Wire::new(name.clone(), None);
     let sealed = wire(1, &[1]).seal(addr(1), Kind::Swim, b"");
     assert_eq!(plain.open(&sealed).unwrap_err(), WireError::Encrypted);
-    assert_eq!(plain.plain_envelope(), seal(&name, Kind::Swim, b"").len());
+    assert_eq!(plain.plain_overhead(), seal(&name, Kind::Swim, b"").len());
 }

@@ -14,17 +14,17 @@ use rustix::time::{
 };
 use tokio::io::unix::AsyncFd;
 
-use crate::descriptors::watch;
+use crate::descriptors::register_readable;
 
 /// A resettable timer: a timerfd, or a Tokio timer if no file descriptor is available.
 #[derive(Debug)]
-pub(super) struct Alarm {
+pub(super) struct DeadlineTimer {
     timer: Option<AsyncFd<OwnedFd>>,
     /// The deadline that the timerfd is currently set to.
     set: Option<Instant>,
 }
 
-impl Alarm {
+impl DeadlineTimer {
     pub(super) fn new() -> Self {
         let timer =
             kernel_timer().inspect_err(|error| tracing::debug!(%error, "cannot create a kernel timer"));
@@ -55,7 +55,7 @@ impl Alarm {
 
 fn kernel_timer() -> io::Result<AsyncFd<OwnedFd>> {
     let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
-    watch(timer)
+    register_readable(timer)
 }
 
 fn set(timer: &AsyncFd<OwnedFd>, wait: Duration) -> io::Result<()> {
@@ -78,23 +78,27 @@ mod tests {
     }
 
     /// Sets the alarm to `start + after`, and returns the time from `start` until it fires.
-    async fn woken(alarm: &mut Alarm, start: Instant, after: Duration) -> Duration {
+    async fn time_until_wake(alarm: &mut DeadlineTimer, start: Instant, after: Duration) -> Duration {
         alarm.wait(start + after, now()).await;
         start.elapsed()
     }
 
     #[tokio::test]
-    async fn it_wakes_at_the_last_moment_it_was_set_for() {
+    async fn wakes_at_most_recently_set_deadline() {
         const MS: Duration = Duration::from_millis(1);
-        for mut alarm in [Alarm::new(), Alarm { timer: None, set: None }] {
+        for mut alarm in [DeadlineTimer::new(), DeadlineTimer { timer: None, set: None }] {
             let start = now();
-            assert!(woken(&mut alarm, start, 20 * MS).await >= 20 * MS);
+            assert!(time_until_wake(&mut alarm, start, 20 * MS).await >= 20 * MS);
             let start = now();
-            let given_up = tokio::time::timeout(20 * MS, woken(&mut alarm, start, 10_000 * MS)).await;
+            let given_up =
+                tokio::time::timeout(20 * MS, time_until_wake(&mut alarm, start, 10_000 * MS)).await;
             given_up.expect_err("it wakes early");
-            let sooner = woken(&mut alarm, start, 40 * MS).await;
+            let sooner = time_until_wake(&mut alarm, start, 40 * MS).await;
             assert!(sooner >= 40 * MS && sooner < 9_000 * MS, "{sooner:?}");
-            assert!(woken(&mut alarm, start, 10 * MS).await < 9_000 * MS, "a moment that has passed");
+            assert!(
+                time_until_wake(&mut alarm, start, 10 * MS).await < 9_000 * MS,
+                "a moment that has passed"
+            );
         }
     }
 }

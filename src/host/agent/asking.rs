@@ -6,25 +6,25 @@ use tokio::{sync::mpsc, task::JoinSet};
 
 use crate::{
     config::{Config, DEFAULT_GOSSIP_PORT},
-    configuration::Configuration,
+    configuration::LiveConfig,
     handle::Handle,
-    retry_join::{Source, Update},
+    retry_join::{ProviderPoller, Update},
 };
 
 /// Creates a poller for each configured seed provider.
-pub(super) fn sources(config: &Config, rng: &mut StdRng) -> Result<Vec<Source>, SpecError> {
+pub(super) fn create_pollers(config: &Config, rng: &mut StdRng) -> Result<Vec<ProviderPoller>, SpecError> {
     let source = |(position, spec): (usize, &chronik_providers::Spec)| {
         let provider = spec.connect_within(Reach::of(config.bind), DEFAULT_GOSSIP_PORT)?;
-        Ok(Source::new(position, spec.provider(), spec.to_string(), provider, rng.next_u64()))
+        Ok(ProviderPoller::new(position, spec.provider(), spec.to_string(), provider, rng.next_u64()))
     };
     config.retry_join.iter().enumerate().map(source).collect()
 }
 
 /// Polls all seed providers until the agent stops.
-pub(super) async fn ask(
-    mut asked: Vec<Source>,
+pub(super) async fn poll_providers(
+    mut asked: Vec<ProviderPoller>,
     mut rng: StdRng,
-    mut configuration: Configuration,
+    mut configuration: LiveConfig,
     handle: Handle,
     updates: mpsc::Sender<Update>,
 ) {
@@ -37,11 +37,11 @@ pub(super) async fn ask(
         let mut next = loop {
             tokio::select! {
                 Some(_) = tasks.join_next() => return,
-                () = configuration.read_after(readings) => {}
+                () = configuration.wait_for_reload(readings) => {}
             }
             let now = configuration.now();
             readings = now.readings;
-            match sources(&now.config, &mut rng) {
+            match create_pollers(&now.config, &mut rng) {
                 Ok(next) => break next,
                 // Unlikely: the reload validated these specs a moment ago.
                 Err(error) => {
@@ -51,8 +51,8 @@ pub(super) async fn ask(
         };
         tasks.shutdown().await;
         let known = handle.snapshot().discovery.clone();
-        next.iter_mut().for_each(|source| source.remember(&known.providers));
-        if handle.set_providers(next.iter().map(Source::report).collect()).await.is_err() {
+        next.iter_mut().for_each(|source| source.restore_report(&known.providers));
+        if handle.set_providers(next.iter().map(ProviderPoller::report).collect()).await.is_err() {
             return;
         }
         asked = next;

@@ -15,13 +15,13 @@ use tokio::{
 };
 
 use super::{
-    alarm::Alarm,
-    peers::KeptPeers,
+    alarm::DeadlineTimer,
+    peers::PeerAddressCache,
     publish::Publisher,
-    replies::Replies,
-    saving::{Saving, Written},
-    talks::Talks,
-    tolls::{Tolls, Took},
+    replies::PendingReplies,
+    saving::{CompletedWrite, StatePersister},
+    talks::MembershipRpcRouter,
+    tolls::{CpuLimiter, CpuStopwatch},
 };
 use crate::{
     bootstrap::{NodeRecord, Reason},
@@ -29,34 +29,35 @@ use crate::{
     gossip::Event,
     handle::{Command, JoinOutcome},
     machine::Machine,
-    reporter::Wished,
+    reporter::QueuedChangeRequest,
     retry_join::Update,
     service_manager::{ServiceManager, Stage},
     signing::NodeKey,
-    snapshot::{About, ProviderReport, Snapshot},
+    snapshot::{AgentStartupInfo, ProviderReport, Snapshot},
     sockets::Datagrams,
     state_dir::StateDir,
-    transport::{self, Budgets, Dialled, Frame, Request},
-    watchdog::Pulse,
+    transport::{self, CompletedDial, Frame, Request, TransportQuotas},
+    watchdog::WatchdogHeartbeat,
     wire::{KeyChange, Keyring, MAX_DATAGRAM},
 };
 
 /// Maximum datagrams handled before timers must run; more than the socket buffer can hold after a pause.
-const DATAGRAMS_BEFORE_TIMERS: usize = 2_048;
+const MAX_DATAGRAMS_BEFORE_TIMERS: usize = 2_048;
 /// Time after which a loop iteration takes no more commands or TCP frames, so that a flood cannot delay waiting
 /// clients. The largest frame may start just before this limit and take another 10 ms.
-const INPUT_A_TURN: Duration = Duration::from_millis(2);
+const INPUT_TIME_PER_ITERATION: Duration = Duration::from_millis(2);
 /// Minimum and maximum time for datagrams per loop iteration. Within these, datagrams get as long as other input took
 /// in the previous iteration, so that TCP traffic leaves half of the time for failure detection.
-const DATAGRAMS_A_TURN: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(10));
+const DATAGRAM_TIME_PER_ITERATION: (Duration, Duration) =
+    (Duration::from_millis(2), Duration::from_millis(10));
 /// Time per loop iteration for starting TCP requests. After a large frame, only one starts and the rest wait.
-const DIALS_A_TURN: Duration = Duration::from_millis(3);
+const DIAL_TIME_PER_ITERATION: Duration = Duration::from_millis(3);
 /// Time allowed for announcing the leave. The rest of the shutdown time is for the API's last responses.
-const GOODBYE_WITHIN: Duration = LEAVE_WITHIN.saturating_sub(Duration::from_millis(1_500));
+const LEAVE_ANNOUNCE_TIMEOUT: Duration = LEAVE_WITHIN.saturating_sub(Duration::from_millis(1_500));
 
 /// The reason why a run of the agent ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ended {
+pub enum AgentExit {
     /// The agent left the cluster gracefully.
     Left,
     /// The node's state was reset. Bind again to start as a new node.
@@ -67,136 +68,136 @@ pub enum Ended {
 
 /// The event loop's inputs: the UDP socket and the channels from other tasks.
 #[derive(Debug)]
-pub(super) struct Inputs {
+pub(super) struct EventLoopInputs {
     pub(super) datagrams: Datagrams,
-    pub(super) asked: mpsc::Receiver<Command>,
-    pub(super) requested: mpsc::Receiver<Request>,
-    pub(super) updated: mpsc::Receiver<Update>,
+    pub(super) commands: mpsc::Receiver<Command>,
+    pub(super) requests: mpsc::Receiver<Request>,
+    pub(super) provider_updates: mpsc::Receiver<Update>,
 }
 
 /// The channels from the event loop to other tasks.
 #[derive(Debug)]
-pub(super) struct Outputs {
+pub(super) struct EventLoopOutputs {
     pub(super) key_changes: mpsc::Sender<KeyChange>,
     /// Operators' membership change requests, sent to the task that manages the local server.
-    pub(super) reporter: mpsc::Sender<Wished>,
+    pub(super) change_requests: mpsc::Sender<QueuedChangeRequest>,
 }
 
 /// The progress of a graceful leave.
 #[derive(Debug, Default)]
-struct Leaving {
+struct LeaveProgress {
     /// Deadline for announcing the leave; set once the agent starts leaving.
-    by: Option<Instant>,
+    deadline: Option<Instant>,
     /// True once the leave has been announced or its deadline has passed.
-    is_over: bool,
+    is_done: bool,
     /// True if the node will restart at another address.
-    moves: bool,
+    is_moving: bool,
 }
 
 /// The state of the event loop.
-pub(super) struct Core {
+pub(super) struct EventLoop {
     machine: Machine,
-    about: Arc<About>,
-    inputs: Inputs,
-    dials: Dials,
-    budgets: Budgets,
-    tolls: Tolls,
+    about: Arc<AgentStartupInfo>,
+    inputs: EventLoopInputs,
+    dials: OutgoingDials,
+    quotas: TransportQuotas,
+    cpu_limiter: CpuLimiter,
     publisher: Publisher,
-    saving: Saving,
-    peers: KeptPeers,
-    replies: Replies,
-    talks: Talks,
+    persister: StatePersister,
+    peer_cache: PeerAddressCache,
+    replies: PendingReplies,
+    rpc_router: MembershipRpcRouter,
     /// Keyring changes, sent to the task that maintains the key file.
     key_changes: mpsc::Sender<KeyChange>,
-    leaving: Leaving,
+    leaving: LeaveProgress,
     new_key: fn() -> NodeKey,
-    alarm: Alarm,
-    watched: Watched,
+    timer: DeadlineTimer,
+    liveness: LivenessSignals,
 }
 
 /// The agent's outgoing TCP requests.
 #[derive(Default)]
-struct Dials {
-    under_way: JoinSet<Dialled>,
+struct OutgoingDials {
+    in_flight: JoinSet<CompletedDial>,
     /// True if the last loop iteration ran out of time to start requests. Each may encode thousands of members.
-    are_behind: bool,
+    has_backlog: bool,
 }
 
 /// The liveness signals that the event loop sends.
 #[derive(Default)]
-struct Watched {
+struct LivenessSignals {
     /// Inactive if the agent is embedded in another program.
     service_manager: ServiceManager,
     /// The heartbeat that the watchdog thread monitors.
-    pulse: Pulse,
+    heartbeat: WatchdogHeartbeat,
 }
 
-impl std::fmt::Debug for Core {
+impl std::fmt::Debug for EventLoop {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.machine.fmt(f)
     }
 }
 
 /// The reason why the event loop woke up.
-enum Wake {
+enum WakeReason {
     Stop,
     Command(Command),
     Request(Request),
     Update(Update),
-    Dialled(Dialled),
-    Written(Box<Written>),
+    DialCompleted(CompletedDial),
+    WriteCompleted(Box<CompletedWrite>),
     Datagrams,
-    Time,
+    Timer,
 }
 
-impl Core {
+impl EventLoop {
     /// Creates the event loop around the state machine, and returns it with the receiver of its snapshots.
     pub(super) fn new(
         machine: Machine,
         state: StateDir,
-        inputs: Inputs,
-        about: Arc<About>,
+        inputs: EventLoopInputs,
+        about: Arc<AgentStartupInfo>,
         reports: Vec<ProviderReport>,
-        Outputs { key_changes, reporter }: Outputs,
+        EventLoopOutputs { key_changes, change_requests: reporter }: EventLoopOutputs,
         new_key: fn() -> NodeKey,
     ) -> (Self, watch::Receiver<Arc<Snapshot>>) {
         let state = Arc::new(state);
         let (publisher, seen) = Publisher::new(&machine, about.clone(), reports);
-        let budgets = Budgets::new(machine.gossip().gate());
+        let budgets = TransportQuotas::new(machine.gossip().gate());
         let core = Self {
             machine,
             inputs,
-            dials: Dials::default(),
-            budgets,
-            tolls: Tolls::default(),
+            dials: OutgoingDials::default(),
+            quotas: budgets,
+            cpu_limiter: CpuLimiter::default(),
             publisher,
-            saving: Saving::new(state.clone()),
-            peers: KeptPeers::new(state, about.started.instant),
-            replies: Replies::default(),
-            talks: Talks::new(reporter),
+            persister: StatePersister::new(state.clone()),
+            peer_cache: PeerAddressCache::new(state, about.started.instant),
+            replies: PendingReplies::default(),
+            rpc_router: MembershipRpcRouter::new(reporter),
             about,
             key_changes,
-            leaving: Leaving::default(),
+            leaving: LeaveProgress::default(),
             new_key,
-            alarm: Alarm::new(),
-            watched: Watched::default(),
+            timer: DeadlineTimer::new(),
+            liveness: LivenessSignals::default(),
         };
         (core, seen)
     }
 
     /// Sets the service manager (such as systemd) to which the agent reports its status.
-    pub(super) fn tell(&mut self, service_manager: ServiceManager) {
-        self.watched.service_manager = service_manager;
+    pub(super) fn set_service_manager(&mut self, service_manager: ServiceManager) {
+        self.liveness.service_manager = service_manager;
     }
 
     /// Returns the quotas that limit peers' TCP connections and memory use.
-    pub(super) fn budgets(&self) -> Budgets {
-        self.budgets.clone()
+    pub(super) fn quotas(&self) -> TransportQuotas {
+        self.quotas.clone()
     }
 
     /// Returns the event loop's heartbeat, for the watchdog.
-    pub(super) fn pulse(&self) -> &Pulse {
-        &self.watched.pulse
+    pub(super) fn heartbeat(&self) -> &WatchdogHeartbeat {
+        &self.liveness.heartbeat
     }
 
     /// Returns the gossip encryption keys in use, if any.
@@ -205,114 +206,119 @@ impl Core {
     }
 
     /// Runs the event loop until the agent has left the cluster. The other tasks run until `self` is dropped.
-    pub(super) async fn run(&mut self, stop: impl Future<Output = ()>) -> Ended {
+    pub(super) async fn run(&mut self, stop: impl Future<Output = ()>) -> AgentExit {
         tokio::pin!(stop);
         let mut buffer = vec![0; MAX_DATAGRAM + 1];
         let mut stopped = false;
-        let (mut unjudged, mut share) = (0, DATAGRAMS_A_TURN.0);
-        while !self.leaving.is_over {
-            let due = self.due();
+        let (mut unjudged, mut share) = (0, DATAGRAM_TIME_PER_ITERATION.0);
+        while !self.leaving.is_done {
+            let due = self.next_deadline();
             let wake = tokio::select! {
                 biased;
-                () = &mut stop, if !stopped => Wake::Stop,
-                Some(written) = self.saving.ended() => Wake::Written(Box::new(written)),
-                () = self.inputs.datagrams.readable() => Wake::Datagrams,
-                Some(request) = self.inputs.requested.recv() => Wake::Request(request),
-                Some(Ok(dialled)) = self.dials.under_way.join_next() => Wake::Dialled(dialled),
-                Some(command) = self.inputs.asked.recv() => Wake::Command(command),
-                Some(update) = self.inputs.updated.recv() => Wake::Update(update),
-                () = self.alarm.wait(due, now()) => Wake::Time,
+                () = &mut stop, if !stopped => WakeReason::Stop,
+                Some(written) = self.persister.wait_for_write() => WakeReason::WriteCompleted(Box::new(written)),
+                () = self.inputs.datagrams.readable() => WakeReason::Datagrams,
+                Some(request) = self.inputs.requests.recv() => WakeReason::Request(request),
+                Some(Ok(dialled)) = self.dials.in_flight.join_next() => WakeReason::DialCompleted(dialled),
+                Some(command) = self.inputs.commands.recv() => WakeReason::Command(command),
+                Some(update) = self.inputs.provider_updates.recv() => WakeReason::Update(update),
+                () = self.timer.wait(due, now()) => WakeReason::Timer,
             };
             // A hung disk write counts as a stall: without its disk, the agent can neither vote nor learn an outcome.
-            if self.saving.is_idle() {
-                self.watched.pulse.beat();
+            if self.persister.is_idle() {
+                self.liveness.heartbeat.beat();
             }
             let now = now();
-            stopped |= matches!(wake, Wake::Stop);
-            let began = Took::begin();
-            self.take(wake, now);
-            self.take_what_was_asked_for(now);
+            stopped |= matches!(wake, WakeReason::Stop);
+            let began = CpuStopwatch::start();
+            self.handle_wake(wake, now);
+            self.handle_local_input(now);
             let before = now.elapsed();
-            let more = self.take_datagrams(&mut buffer, share, now);
+            let more = self.handle_datagrams(&mut buffer, share, now);
             let datagrams = now.elapsed().saturating_sub(before);
-            self.take_frames(now);
+            self.handle_frames(now);
             let others = now.elapsed().saturating_sub(datagrams);
-            share = others.clamp(DATAGRAMS_A_TURN.0, DATAGRAMS_A_TURN.1);
+            share = others.clamp(DATAGRAM_TIME_PER_ITERATION.0, DATAGRAM_TIME_PER_ITERATION.1);
             unjudged += more.unwrap_or_default();
             // Run timers only after the queued datagrams, which may prove that a member is alive.
-            if more.is_none() || unjudged >= DATAGRAMS_BEFORE_TIMERS {
+            if more.is_none() || unjudged >= MAX_DATAGRAMS_BEFORE_TIMERS {
                 unjudged = 0;
                 self.machine.handle_timeout(now);
             }
             self.machine.finish_input(now);
             let took = began.elapsed();
             self.persist(now).await;
-            let began = Took::begin();
-            self.drain(if took > INPUT_A_TURN * 2 { Duration::ZERO } else { DIALS_A_TURN }, now);
-            self.tolls.note_turn(took + began.elapsed());
+            let began = CpuStopwatch::start();
+            self.flush_output(
+                if took > INPUT_TIME_PER_ITERATION * 2 { Duration::ZERO } else { DIAL_TIME_PER_ITERATION },
+                now,
+            );
+            self.cpu_limiter.record_iteration(took + began.elapsed());
         }
         self.finish_saving(now()).await;
-        self.peers.finish().await;
-        self.replies.goodbye_said();
-        match (self.saving.starts_over(), self.leaving.moves) {
-            (true, _) => Ended::StartOver,
-            (false, true) => Ended::Moved,
-            (false, false) => Ended::Left,
+        self.peer_cache.finish().await;
+        self.replies.leave_announced();
+        match (self.persister.is_reset(), self.leaving.is_moving) {
+            (true, _) => AgentExit::StartOver,
+            (false, true) => AgentExit::Moved,
+            (false, false) => AgentExit::Left,
         }
     }
 
-    fn due(&self) -> Instant {
-        let dues = [self.machine.poll_timeout(), self.saving.due(), self.leaving.by];
-        let at_once = self.dials.are_behind.then_some(self.about.started.instant);
-        dues.into_iter().chain([at_once]).flatten().fold(self.publisher.due(), Instant::min)
+    fn next_deadline(&self) -> Instant {
+        let dues = [self.machine.poll_timeout(), self.persister.retry_deadline(), self.leaving.deadline];
+        let at_once = self.dials.has_backlog.then_some(self.about.started.instant);
+        dues.into_iter().chain([at_once]).flatten().fold(self.publisher.next_deadline(), Instant::min)
     }
 
-    fn take(&mut self, wake: Wake, now: Instant) {
+    fn handle_wake(&mut self, wake: WakeReason, now: Instant) {
         match wake {
-            Wake::Stop => {
-                self.leaving.moves = false;
+            WakeReason::Stop => {
+                self.leaving.is_moving = false;
                 self.leave(now);
             }
-            Wake::Command(command) => self.take_command(command, now),
-            Wake::Request(Request { from, mut frame, reply, held }) => {
-                if !self.tolls.admit(from.ip(), now) {
+            WakeReason::Command(command) => self.handle_command(command, now),
+            WakeReason::Request(Request { from, mut frame, reply, reservation: held }) => {
+                if !self.cpu_limiter.allow(from.ip(), now) {
                     return;
                 }
-                let began = Took::begin();
+                let began = CpuStopwatch::start();
                 let answer = self.machine.handle_request(from, frame.bytes(), now);
-                self.tolls.charge(from.ip(), began, now);
+                self.cpu_limiter.charge(from.ip(), began, now);
                 drop(held);
                 // Like a datagram, the response may depend on state that must be persisted first.
-                if let Some(answer) = answer.and_then(|frame| self.budgets.answer(from.ip(), frame)) {
-                    self.replies.await_turn(reply, answer);
+                if let Some(response) =
+                    answer.and_then(|frame| self.quotas.reserve_response(from.ip(), frame))
+                {
+                    self.replies.reply_after_iteration(reply, response);
                 }
             }
-            Wake::Dialled(Dialled { exchange, mut answer, held }) => {
+            WakeReason::DialCompleted(CompletedDial { exchange, mut answer, reservation: held }) => {
                 let answer = answer.as_mut().map(Frame::bytes).map_err(|error| error.clone());
                 self.machine.handle_reply(exchange, answer, now);
                 drop(held);
             }
-            Wake::Update(update) => {
-                self.publisher.take_update(update);
-                self.follow_providers(now);
+            WakeReason::Update(update) => {
+                self.publisher.update_provider(update);
+                self.apply_provider_results(now);
             }
-            Wake::Written(written) => self.take_written(*written, now),
-            Wake::Datagrams | Wake::Time => {}
+            WakeReason::WriteCompleted(written) => self.handle_write_result(*written, now),
+            WakeReason::Datagrams | WakeReason::Timer => {}
         }
     }
 
     /// Passes the providers' current seeds and zone to the state machine.
-    fn follow_providers(&mut self, now: Instant) {
+    fn apply_provider_results(&mut self, now: Instant) {
         if let Some(zone) = self.publisher.zone_of(self.machine.me().addr()) {
             self.machine.note_zone(&zone, now);
         }
-        self.machine.note_unheard_providers(self.publisher.has_unheard_provider());
+        self.machine.note_unheard_providers(self.publisher.has_pending_provider());
         self.machine.set_seeds(self.publisher.seeds(), now);
         self.publisher.refresh(now);
     }
 
     /// Handles queued datagrams until this iteration has lasted `share`. Returns their count if time ran out.
-    fn take_datagrams(&mut self, buffer: &mut [u8], share: Duration, now: Instant) -> Option<usize> {
+    fn handle_datagrams(&mut self, buffer: &mut [u8], share: Duration, now: Instant) -> Option<usize> {
         let mut count = 0;
         while now.elapsed() < share {
             match self.inputs.datagrams.try_receive(buffer) {
@@ -327,47 +333,47 @@ impl Core {
     }
 
     /// Handles provider updates and client commands. They originate on this host, so peers cannot flood them.
-    fn take_what_was_asked_for(&mut self, now: Instant) {
-        while let Ok(update) = self.inputs.updated.try_recv() {
-            self.take(Wake::Update(update), now);
+    fn handle_local_input(&mut self, now: Instant) {
+        while let Ok(update) = self.inputs.provider_updates.try_recv() {
+            self.handle_wake(WakeReason::Update(update), now);
         }
-        while now.elapsed() < INPUT_A_TURN
-            && let Ok(command) = self.inputs.asked.try_recv()
+        while now.elapsed() < INPUT_TIME_PER_ITERATION
+            && let Ok(command) = self.inputs.commands.try_recv()
         {
-            self.take(Wake::Command(command), now);
+            self.handle_wake(WakeReason::Command(command), now);
         }
     }
 
     /// Handles queued TCP frames. Responses come first, because their number is bounded by this agent's own requests.
-    fn take_frames(&mut self, now: Instant) {
-        while now.elapsed() < INPUT_A_TURN
-            && let Some(dialled) = self.dials.under_way.try_join_next()
+    fn handle_frames(&mut self, now: Instant) {
+        while now.elapsed() < INPUT_TIME_PER_ITERATION
+            && let Some(dialled) = self.dials.in_flight.try_join_next()
         {
             if let Ok(dialled) = dialled {
-                self.take(Wake::Dialled(dialled), now);
+                self.handle_wake(WakeReason::DialCompleted(dialled), now);
             }
         }
-        while now.elapsed() < INPUT_A_TURN
-            && let Ok(request) = self.inputs.requested.try_recv()
+        while now.elapsed() < INPUT_TIME_PER_ITERATION
+            && let Ok(request) = self.inputs.requests.try_recv()
         {
-            self.take(Wake::Request(request), now);
+            self.handle_wake(WakeReason::Request(request), now);
         }
     }
 
     /// Handles the result of a disk write.
-    fn take_written(&mut self, written: Written, now: Instant) {
+    fn handle_write_result(&mut self, written: CompletedWrite, now: Instant) {
         // The disk may be slow, but it is not hung.
-        self.watched.pulse.beat();
-        self.saving.take(written, &mut self.machine, &mut self.replies, now);
-        if self.saving.starts_over() {
+        self.liveness.heartbeat.beat();
+        self.persister.handle_result(written, &mut self.machine, &mut self.replies, now);
+        if self.persister.is_reset() {
             self.leave(now);
         }
     }
 
     fn leave(&mut self, now: Instant) {
-        if self.leaving.by.is_none() {
+        if self.leaving.deadline.is_none() {
             tracing::info!("leaving the cluster");
-            self.leaving.by = Some(now + GOODBYE_WITHIN);
+            self.leaving.deadline = Some(now + LEAVE_ANNOUNCE_TIMEOUT);
             self.publisher.refresh(now);
             self.machine.leave(now);
         }
@@ -376,74 +382,74 @@ impl Core {
     /// Starts persisting changed state. Waits only for a new epoch, which must be on disk before anything is sent.
     /// Bootstrap holds back its own messages that depend on unsaved state, so a slow disk does not block gossip.
     async fn persist(&mut self, now: Instant) {
-        while self.saving.begin(&mut self.machine, now) && self.machine.awaits_save() {
-            if let Some(written) = self.saving.ended().await {
-                self.take_written(written, now);
+        while self.persister.start_next_write(&mut self.machine, now) && self.machine.awaits_save() {
+            if let Some(written) = self.persister.wait_for_write().await {
+                self.handle_write_result(written, now);
             }
         }
     }
 
     /// Waits for the current and queued writes, which are short. A failed write is not retried.
     async fn finish_saving(&mut self, now: Instant) {
-        while self.saving.begin(&mut self.machine, now) {
-            if let Some(written) = self.saving.ended().await {
-                self.take_written(written, now);
+        while self.persister.start_next_write(&mut self.machine, now) {
+            if let Some(written) = self.persister.wait_for_write().await {
+                self.handle_write_result(written, now);
             }
         }
-        self.end_turn();
+        self.flush_replies();
     }
 
-    fn end_turn(&mut self) {
-        self.replies.end_turn(self.saving.outcome(&self.machine).as_ref());
+    fn flush_replies(&mut self) {
+        self.replies.flush(self.persister.outcome(&self.machine).as_ref());
     }
 
     fn publish(&mut self, now: Instant) {
         if !self.publisher.is_due(&self.machine, now) {
             return;
         }
-        let leaving = self.leaving.by.is_some();
+        let leaving = self.leaving.deadline.is_some();
         // Do not report an in-process restart as stopping, or the service manager would kill the restarted node.
-        let ends = leaving && !self.saving.starts_over() && !self.leaving.moves;
-        self.watched.service_manager.tell(if ends { Stage::Stopping } else { Stage::Running });
+        let ends = leaving && !self.persister.is_reset() && !self.leaving.is_moving;
+        self.liveness.service_manager.tell(if ends { Stage::Stopping } else { Stage::Running });
         self.machine.refresh_contact();
-        let budgets = self.budgets.use_now().into_iter().chain(self.tolls.use_now(now)).collect();
-        self.publisher.publish(&self.machine, (budgets, self.saving.writes), self.leaving.by, now);
+        let quotas = self.quotas.use_now().into_iter().chain(self.cpu_limiter.usage(now)).collect();
+        self.publisher.publish(&self.machine, (quotas, self.persister.writes), self.leaving.deadline, now);
         if !leaving {
-            self.peers.keep(self.machine.membership(), self.about.id, now);
+            self.peer_cache.save_if_changed(self.machine.membership(), self.about.id, now);
         }
     }
 
     /// Sends and publishes the state machine's output once the state it depends on is on disk, and replies to clients
     /// last. Spends up to `dialling` on starting TCP requests, but always starts at least one.
-    fn drain(&mut self, dialling: Duration, now: Instant) {
+    fn flush_output(&mut self, dialling: Duration, now: Instant) {
         while let Some(event) = self.machine.poll_event() {
-            self.act_on(event, now);
+            self.handle_event(event, now);
         }
         while let Some(event) = self.machine.council().poll_event() {
-            self.talks.act(event, &mut self.machine, now);
+            self.rpc_router.handle_event(event, &mut self.machine, now);
         }
         while let Some(transmit) = self.machine.poll_transmit() {
-            let to = self.reachable(transmit.to);
+            let to = self.map_to_socket_family(transmit.to);
             // If the send buffer is full, the datagram is dropped. The protocol tolerates packet loss.
             if let Err(error) = self.inputs.datagrams.send(&transmit.payload, to) {
                 tracing::trace!(%to, %error, "datagram not sent");
-                self.budgets.note_unsent(to, &error);
+                self.quotas.log_send_error(to, &error);
             }
         }
         let began = self::now();
-        self.dials.are_behind = loop {
+        self.dials.has_backlog = loop {
             let Some(dial) = self.machine.poll_dial() else { break false };
-            self.dials.under_way.spawn(transport::dial(dial, self.about.bound.ip(), self.budgets.clone()));
+            self.dials.in_flight.spawn(transport::dial(dial, self.about.bound.ip(), self.quotas.clone()));
             if began.elapsed() > dialling {
                 break true;
             }
         };
         self.publish(now);
-        self.end_turn();
-        self.leaving.is_over |= self.leaving.by.is_some_and(|by| by <= now);
+        self.flush_replies();
+        self.leaving.is_done |= self.leaving.deadline.is_some_and(|by| by <= now);
     }
 
-    fn act_on(&mut self, event: Event, now: Instant) {
+    fn handle_event(&mut self, event: Event, now: Instant) {
         match event {
             Event::JoinEnded(join, outcomes) => {
                 let outcomes =
@@ -456,7 +462,7 @@ impl Core {
                     self.machine.set_keyring(Err("too many key changes at once: try again".to_owned()));
                 }
             }
-            Event::Left => self.leaving.is_over = true,
+            Event::Left => self.leaving.is_done = true,
             Event::ForeignLife(_) => self.renew_key(),
             Event::DuplicateId { addr, stopped } => {
                 tracing::error!(other = %addr, stopped, "{}", Reason::DuplicateId { addr });
@@ -479,12 +485,12 @@ impl Core {
                 "another agent has this node's key; continuing under a new node id"
             );
             let record = NodeRecord { epoch: self.about.epoch, founding };
-            self.saving.start_over(record, None);
+            self.persister.queue_reset(record, None);
         }
     }
 
     /// Converts an IPv4 destination to its IPv4-mapped form if the socket is bound to an IPv6 address.
-    fn reachable(&self, to: SocketAddr) -> SocketAddr {
+    fn map_to_socket_family(&self, to: SocketAddr) -> SocketAddr {
         match (self.about.bound, to.ip()) {
             (SocketAddr::V6(_), IpAddr::V4(ip)) => SocketAddr::new(ip.to_ipv6_mapped().into(), to.port()),
             _ => to,

@@ -14,18 +14,18 @@ use crate::{
     config::Config,
     handle::Handle,
     key_file::{self, KeyFileError},
-    shutdown::Hangups,
+    shutdown::SighupListener,
     wire::{Encryption, KeyChange, Keyring},
 };
 
 /// Maximum number of keyring changes waiting to be written. Further changes are rejected.
-pub(super) const QUEUE: usize = 16;
+pub(super) const MAX_QUEUED_CHANGES: usize = 16;
 /// Interval between checks of the key file for changes. A key rotation takes longer than this.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Loads the gossip encryption settings at startup. Without a key file, returns `None` and logs a warning unless gossip
 /// is bound to loopback. `rng` must be cryptographically secure.
-pub(super) fn at_start(
+pub(super) fn load_at_startup(
     config: &Config,
     bound: SocketAddr,
     rng: &mut impl CryptoRng,
@@ -50,14 +50,14 @@ pub(super) fn at_start(
 
 /// Watches the key file until the agent stops, and writes to it the keyring changes that authenticated members request.
 /// `used` is the keyring loaded at startup.
-pub(super) async fn follow(
+pub(super) async fn watch_key_file(
     path: PathBuf,
     mut used: Keyring,
     mut changes: mpsc::Receiver<KeyChange>,
     handle: Handle,
 ) {
-    let mut hangups = Hangups::catch("a new --encrypt-key-file is still noticed");
-    let mut looks = tokio::time::interval(LOOK_EVERY);
+    let mut hangups = SighupListener::catch("a new --encrypt-key-file is still noticed");
+    let mut looks = tokio::time::interval(POLL_INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The file may have changed since it was read at the start.
     let mut seen = None;
@@ -76,7 +76,7 @@ pub(super) async fn follow(
         // Disk I/O may be slow, so it runs on a blocking thread.
         let file = path.clone();
         let done = tokio::task::spawn_blocking(move || {
-            let keyring = renew(&file, change.as_ref());
+            let keyring = reload_keyring(&file, change.as_ref());
             (key_file::version(&file), keyring)
         });
         let Ok((version, keyring)) = done.await else { continue };
@@ -101,7 +101,7 @@ pub(super) async fn follow(
 }
 
 /// Reads the key file. If a change is given, applies it and writes the file back.
-fn renew(path: &Path, change: Option<&KeyChange>) -> Result<Keyring, String> {
+fn reload_keyring(path: &Path, change: Option<&KeyChange>) -> Result<Keyring, String> {
     let mut keyring = key_file::read(path).map_err(|error| error.to_string())?;
     if let Some(change) = change {
         let before = keyring.clone();

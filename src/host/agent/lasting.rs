@@ -8,39 +8,39 @@ use std::{
 
 use crate::{
     bootstrap::{Decision, Status},
-    snapshot::About,
+    snapshot::AgentStartupInfo,
 };
 
 /// Time for which a reason must persist before it is logged. A normal bootstrap finishes sooner.
-const TOLD_AFTER: Duration = Duration::from_secs(3);
+const LOG_DELAY: Duration = Duration::from_secs(3);
 
 /// The current reasons, keyed by reason code so that a change in a detail, such as a count, is not logged again.
 #[derive(Debug, Default)]
-pub(super) struct Lasting(BTreeMap<&'static str, Held>);
+pub(super) struct ReasonLog(BTreeMap<&'static str, TrackedReason>);
 
 #[derive(Debug)]
-struct Held {
+struct TrackedReason {
     since: Instant,
-    is_told: bool,
+    is_logged: bool,
 }
 
-impl Lasting {
+impl ReasonLog {
     /// Logs each persistent reason once: at info level if it is a normal reason to wait, or as a warning if it
     /// accompanies a decision.
-    pub(super) fn follow(&mut self, founding: &Status, about: &About, now: Instant) {
-        let waits = match &founding.decision {
+    pub(super) fn update(&mut self, bootstrap: &Status, about: &AgentStartupInfo, now: Instant) {
+        let waits = match &bootstrap.decision {
             Decision::Wait { reasons } => reasons.as_slice(),
             // A conflict is reported immediately, as a notice.
             Decision::Bootstrap(_) | Decision::Resume(_) | Decision::Join(_) | Decision::Conflict(_) => &[],
         };
-        let all = || waits.iter().chain(&founding.remarks).map(|reason| (reason.code(), reason));
+        let all = || waits.iter().chain(&bootstrap.remarks).map(|reason| (reason.code(), reason));
         self.0.retain(|held, _| all().any(|(code, _)| code == *held));
         for (code, reason) in all() {
-            let held = self.0.entry(code).or_insert(Held { since: now, is_told: false });
-            if held.is_told || now < held.since + TOLD_AFTER {
+            let held = self.0.entry(code).or_insert(TrackedReason { since: now, is_logged: false });
+            if held.is_logged || now < held.since + LOG_DELAY {
                 continue;
             }
-            held.is_told = true;
+            held.is_logged = true;
             let since = humantime::format_rfc3339_seconds(about.started.wall_at(held.since));
             if waits.contains(reason) {
                 tracing::info!(decision = "wait", code, %since, "{reason}");

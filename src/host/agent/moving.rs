@@ -17,15 +17,15 @@ use crate::{
 };
 
 /// Interval between the two checks that must agree before a new address is used.
-const LOOK_TWICE_WITHIN: Duration = Duration::from_secs(2);
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(2);
 /// Fallback polling interval, for environments that deliver no netlink notifications, such as some sandboxes.
-const LOOK_ANYWAY_EVERY: Duration = Duration::from_secs(60);
+const FALLBACK_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// The netlink(7) groups for link and address changes: `RTMGRP_LINK`, `RTMGRP_IPV4_IFADDR`, `RTMGRP_IPV6_IFADDR`.
-const GROUPS: u32 = 0x1 | 0x10 | 0x100;
+const NETLINK_GROUPS: u32 = 0x1 | 0x10 | 0x100;
 
 /// Waits until two consecutive checks find the same replacement for the advertised address `now`, and returns it.
-pub(super) async fn await_move(config: &Config, now: SocketAddr) -> Advertised {
-    let news = follow_addresses().ok();
+pub(super) async fn wait_for_address_change(config: &Config, now: SocketAddr) -> Advertised {
+    let news = open_netlink_socket().ok();
     let mut seen = None;
     loop {
         // Listing the interfaces worked at startup, so treat a failure as transient.
@@ -36,23 +36,23 @@ pub(super) async fn await_move(config: &Config, now: SocketAddr) -> Advertised {
             next => seen = next,
         }
         match (&seen, &news) {
-            (Some(_), _) | (None, None) => sleep(LOOK_TWICE_WITHIN).await,
-            (None, Some(news)) => _ = timeout(LOOK_ANYWAY_EVERY, await_news(news)).await,
+            (Some(_), _) | (None, None) => sleep(CONFIRM_INTERVAL).await,
+            (None, Some(news)) => _ = timeout(FALLBACK_POLL_INTERVAL, wait_for_notification(news)).await,
         }
     }
 }
 
 /// Opens a netlink socket that receives notifications of interface and address changes.
-fn follow_addresses() -> io::Result<AsyncFd<OwnedFd>> {
+fn open_netlink_socket() -> io::Result<AsyncFd<OwnedFd>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     // The default protocol is `NETLINK_ROUTE`, which covers routes, links and addresses.
     let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, None)?;
-    bind(&socket, &SocketAddrNetlink::new(0, GROUPS))?;
-    descriptors::watch(socket)
+    bind(&socket, &SocketAddrNetlink::new(0, NETLINK_GROUPS))?;
+    descriptors::register_readable(socket)
 }
 
 /// Waits for a netlink notification, then drains the socket. The content is not needed.
-async fn await_news(news: &AsyncFd<OwnedFd>) {
+async fn wait_for_notification(news: &AsyncFd<OwnedFd>) {
     if news.readable().await.is_err() {
         // An error means that the runtime is being shut down.
         std::future::pending::<()>().await;

@@ -18,35 +18,35 @@ use crate::{
 };
 
 /// Debounce delay before changes are reported. Members on one host or network fail within a second of each other.
-const QUIET: Duration = Duration::from_secs(1);
+const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
 /// Maximum delay before changes are reported, even if more keep arriving.
-const LONGEST: Duration = Duration::from_secs(5);
+const MAX_DEBOUNCE_DELAY: Duration = Duration::from_secs(5);
 /// Grace period after startup during which a missing quorum is not reported, because peers are still being discovered.
-const START: Duration = Duration::from_secs(5);
+const STARTUP_GRACE: Duration = Duration::from_secs(5);
 /// Number of consecutive failures after which a provider is reported as down.
-const FAILURES: u32 = 3;
+const PROVIDER_FAILURE_THRESHOLD: u32 = 3;
 
 /// The last reported state, and the timing of changes that have not been reported yet.
 #[derive(Debug)]
-pub(super) struct Noticing {
+pub(super) struct SnapshotDiffer {
     /// Time at which the agent started or the cluster was established, whichever is later.
     started: Instant,
     members: Arc<Membership>,
     /// The voters that were unavailable when last reported.
     missing: Vec<Missing>,
     /// Start of the current loss of quorum, if one has been reported.
-    lost: Option<Instant>,
+    quorum_lost_since: Option<Instant>,
     /// Times of the first and last unreported changes.
     changes: Option<(Instant, Instant)>,
     /// The providers reported as down, keyed by spec, with the start of each outage.
-    down: BTreeMap<String, Instant>,
+    providers_down: BTreeMap<String, Instant>,
     /// The voters whose data loss has been reported.
     data_lost: BTreeSet<NodeId>,
 }
 
 /// The members whose status changed, grouped by new status.
 #[derive(Debug, Default)]
-struct Moves {
+struct MemberStatusChanges {
     joined: Vec<Subject>,
     left: Vec<Subject>,
     failed: Vec<Subject>,
@@ -54,21 +54,21 @@ struct Moves {
     since: Option<Instant>,
 }
 
-impl Noticing {
+impl SnapshotDiffer {
     /// Creates a tracker with `first` as the baseline, which is not reported.
     pub(super) fn new(first: &Snapshot) -> Self {
         Self {
             started: first.taken,
             members: first.membership.clone(),
             missing: Vec::new(),
-            lost: None,
+            quorum_lost_since: None,
             changes: None,
-            down: BTreeMap::new(),
+            providers_down: BTreeMap::new(),
             data_lost: BTreeSet::new(),
         }
     }
 
-    /// Returns a notice for each voter that is newly known to have lost its data. Call this before [`Self::follow`].
+    /// Returns a notice for each voter that is newly known to have lost its data. Call this before [`Self::diff`].
     pub(super) fn data_loss(&mut self, observations: Observations<'_>) -> Vec<Notice> {
         let Snapshot { membership, taken, .. } = observations.snapshot;
         let reported = std::mem::replace(&mut self.data_lost, observations.data_lost.clone());
@@ -81,7 +81,7 @@ impl Noticing {
     }
 
     /// Compares the snapshot `next` with its predecessor `last`, and returns the notices that are now due.
-    pub(super) fn follow(&mut self, last: &Snapshot, next: &Snapshot) -> Vec<Notice> {
+    pub(super) fn diff(&mut self, last: &Snapshot, next: &Snapshot) -> Vec<Notice> {
         let now = next.taken;
         let mut notices = Vec::new();
         if last.founding.index != next.founding.index {
@@ -89,14 +89,14 @@ impl Noticing {
                 // Restart the grace period, because servers come up one at a time, as agents do.
                 self.started = now;
             }
-            notices.extend(decided(&last.founding.decision, &next.founding.decision, now));
+            notices.extend(decision_notices(&last.founding.decision, &next.founding.decision, now));
         }
         if last.discovery.index != next.discovery.index {
-            notices.extend(self.providers(&next.discovery, now));
+            notices.extend(self.provider_notices(&next.discovery, now));
         }
         let moves = last.membership.index != next.membership.index
-            && !Moves::between(&last.membership, &next.membership, next.about.id).is_empty();
-        if moves || differ(&last.quorum, &next.quorum) {
+            && !MemberStatusChanges::between(&last.membership, &next.membership, next.about.id).is_empty();
+        if moves || quorum_differs(&last.quorum, &next.quorum) {
             let first = self.changes.map_or(now, |(first, _)| first);
             self.changes = Some((first, now));
         }
@@ -104,24 +104,25 @@ impl Noticing {
         let is_checking =
             || next.quorum.has_quorum() && !LostVoters::candidates(next).is_subset(&self.data_lost);
         let is_due = |(first, last): (Instant, Instant)| {
-            now >= first + LONGEST || now >= last + QUIET && !is_checking()
+            now >= first + MAX_DEBOUNCE_DELAY || now >= last + DEBOUNCE_DELAY && !is_checking()
         };
-        let is_early = !next.quorum.has_quorum() && self.missing.is_empty() && now < self.started + START;
+        let is_early =
+            !next.quorum.has_quorum() && self.missing.is_empty() && now < self.started + STARTUP_GRACE;
         if self.changes.is_some_and(is_due) && !is_early && !next.leaving {
-            notices.extend(self.settle(next));
+            notices.extend(self.flush_changes(next));
         }
         notices
     }
 
     /// Returns notices for all membership and quorum changes since the last report.
-    fn settle(&mut self, next: &Snapshot) -> Vec<Notice> {
+    fn flush_changes(&mut self, next: &Snapshot) -> Vec<Notice> {
         let now = next.taken;
         let since = self.changes.take().map_or(now, |(first, _)| first);
         let before = std::mem::replace(&mut self.members, next.membership.clone());
-        let Moves { joined, left, failed, since: moved } =
-            Moves::between(&before, &next.membership, next.about.id);
+        let MemberStatusChanges { joined, left, failed, since: moved } =
+            MemberStatusChanges::between(&before, &next.membership, next.about.id);
         let moved = (now, moved.unwrap_or(since));
-        let votes = self.votes(next, since);
+        let votes = self.quorum_notice(next, since);
         // If the quorum notice already names all failed members, their own notice is logged only at debug level.
         let is_named = |subject: &Subject| {
             votes.iter().any(|notice| notice.subjects.iter().any(|named| named.id == subject.id))
@@ -139,34 +140,35 @@ impl Noticing {
     }
 
     /// Returns a notice if quorum was lost or regained, or if a voter became unavailable while quorum holds.
-    fn votes(&mut self, next: &Snapshot, since: Instant) -> Option<Notice> {
+    fn quorum_notice(&mut self, next: &Snapshot, since: Instant) -> Option<Notice> {
         let (now, quorum) = (next.taken, &next.quorum);
-        let before = std::mem::replace(&mut self.missing, missing_votes(quorum));
+        let before = std::mem::replace(&mut self.missing, missing_voters(quorum));
         let tally = Tally { voters: quorum.voters, alive: quorum.voters_alive, required: quorum.required };
         let tell = |row, missing: &[&Missing], since, more: &[(&str, String)]| {
-            let subjects = missing.iter().map(|missing| subject_of(missing, quorum, &next.membership));
+            let subjects =
+                missing.iter().map(|missing| missing_voter_subject(missing, quorum, &next.membership));
             Notice::new(row, (now, since), subjects.collect(), Some(tally), more)
         };
         let has_agent =
             |missing: &&Missing| missing.status.is_some_and(|status| status.is_active()) && !quorum.stale;
         let has_lost_data = |missing: &&Missing| missing.id.is_some_and(|id| self.data_lost.contains(&id));
-        match (quorum.status, self.lost) {
+        match (quorum.status, self.quorum_lost_since) {
             (QuorumStatus::Lost, None) => {
                 let all: Vec<&Missing> = self.missing.iter().collect();
                 let since = all.iter().filter_map(|missing| missing.since).max().unwrap_or(since);
-                self.lost = Some(since);
+                self.quorum_lost_since = Some(since);
                 let row = match (all.is_empty(), quorum.stale) {
                     (true, _) => &notice::QUORUM_UNKNOWN,
-                    (false, true) => &notice::QUORUM_UNSEEN,
+                    (false, true) => &notice::QUORUM_NOT_VISIBLE,
                     (false, false) if all.iter().any(has_lost_data) => &notice::QUORUM_DATA_LOST,
-                    (false, false) if all.iter().all(has_agent) => &notice::QUORUM_SILENT,
+                    (false, false) if all.iter().all(has_agent) => &notice::QUORUM_LOST_SERVERS_UNRESPONSIVE,
                     (false, false) => &notice::QUORUM_LOST,
                 };
                 Some(tell(row, &all, since, &[("reason", quorum.reasons.join("; "))]))
             }
             (QuorumStatus::Quorate, Some(lost)) => {
-                self.lost = None;
-                Some(tell(&notice::QUORUM_BACK, &[], now, &[("lasted", lasted(lost, now))]))
+                self.quorum_lost_since = None;
+                Some(tell(&notice::QUORUM_RESTORED, &[], now, &[("lasted", format_elapsed(lost, now))]))
             }
             (QuorumStatus::Quorate, None) => {
                 let is_new = |missing: &&Missing| !before.iter().any(|known| known.name == missing.name);
@@ -175,8 +177,11 @@ impl Noticing {
                 // Data loss has its own notice, and restarting the server would not help.
                 new.retain(|missing| !has_lost_data(missing));
                 let since = new.iter().filter_map(|missing| missing.since).min().unwrap_or(since);
-                let row =
-                    if new.iter().all(has_agent) { &notice::VOTER_SILENT } else { &notice::VOTER_FAILED };
+                let row = if new.iter().all(has_agent) {
+                    &notice::VOTER_SERVER_UNRESPONSIVE
+                } else {
+                    &notice::VOTER_FAILED
+                };
                 (!new.is_empty()).then(|| tell(row, &new, since, &[]))
             }
             (QuorumStatus::Forming | QuorumStatus::Conflict | QuorumStatus::Lost, _) => None,
@@ -184,24 +189,24 @@ impl Noticing {
     }
 
     /// Returns notices for providers that keep failing or have recovered.
-    fn providers(&mut self, discovery: &Discovery, now: Instant) -> Vec<Notice> {
-        self.down.retain(|spec, _| discovery.providers.iter().any(|report| report.spec == *spec));
+    fn provider_notices(&mut self, discovery: &Discovery, now: Instant) -> Vec<Notice> {
+        self.providers_down.retain(|spec, _| discovery.providers.iter().any(|report| report.spec == *spec));
         let mut notices = Vec::new();
         for report in &discovery.providers {
             let ProviderReport { provider, spec, failures, error, addrs, answered, .. } = report;
             let provider = ("provider", (*provider).to_owned());
-            match (self.down.get(spec).copied(), error) {
-                (None, Some(error)) if *failures >= FAILURES => {
+            match (self.providers_down.get(spec).copied(), error) {
+                (None, Some(error)) if *failures >= PROVIDER_FAILURE_THRESHOLD => {
                     let since = answered.unwrap_or(self.started);
-                    self.down.insert(spec.clone(), since);
+                    self.providers_down.insert(spec.clone(), since);
                     let counts = [("failures", failures.to_string()), ("known", addrs.len().to_string())];
                     let more = [&[provider, ("reason", error.clone())], &counts[..]].concat();
                     notices.push(Notice::new(&notice::PROVIDER_FAILED, (now, since), vec![], None, &more));
                 }
                 (Some(since), None) => {
-                    self.down.remove(spec);
-                    let more = [provider, ("lasted", lasted(since, now))];
-                    notices.push(Notice::new(&notice::PROVIDER_BACK, (now, now), vec![], None, &more));
+                    self.providers_down.remove(spec);
+                    let more = [provider, ("lasted", format_elapsed(since, now))];
+                    notices.push(Notice::new(&notice::PROVIDER_RECOVERED, (now, now), vec![], None, &more));
                 }
                 (None, _) | (Some(_), Some(_)) => {}
             }
@@ -214,7 +219,7 @@ fn is_established(snapshot: &Snapshot) -> bool {
     snapshot.founding.cluster.as_ref().is_some_and(|cluster| cluster.established)
 }
 
-impl Moves {
+impl MemberStatusChanges {
     /// Returns the members, other than `me`, that joined, restarted, left or failed. Becoming suspect does not count.
     fn between(before: &Membership, after: &Membership, me: NodeId) -> Self {
         let mut moves = Self::default();
@@ -255,7 +260,7 @@ fn subject(member: &Member) -> Subject {
     }
 }
 
-fn subject_of(missing: &Missing, quorum: &Quorum, membership: &Membership) -> Subject {
+fn missing_voter_subject(missing: &Missing, quorum: &Quorum, membership: &Membership) -> Subject {
     let member = missing.id.and_then(|id| membership.members.get(&id));
     let remark = match missing.status {
         Some(MemberStatus::Failed) => "",
@@ -269,28 +274,28 @@ fn subject_of(missing: &Missing, quorum: &Quorum, membership: &Membership) -> Su
 }
 
 /// Returns the unavailable voters. The list is empty while the cluster is forming or in conflict.
-fn missing_votes(quorum: &Quorum) -> Vec<Missing> {
+fn missing_voters(quorum: &Quorum) -> Vec<Missing> {
     match quorum.status {
         QuorumStatus::Quorate | QuorumStatus::Lost => quorum.missing.clone(),
         QuorumStatus::Forming | QuorumStatus::Conflict => Vec::new(),
     }
 }
 
-fn differ(one: &Quorum, other: &Quorum) -> bool {
+fn quorum_differs(one: &Quorum, other: &Quorum) -> bool {
     let names = |quorum: &Quorum| -> BTreeSet<String> {
-        missing_votes(quorum).into_iter().map(|missing| missing.name).collect()
+        missing_voters(quorum).into_iter().map(|missing| missing.name).collect()
     };
     one.index != other.index && (one.status != other.status || names(one) != names(other))
 }
 
 /// Returns a notice if the decision for the local server changed, and one for each new conflict.
-fn decided(before: &Decision, after: &Decision, now: Instant) -> Vec<Notice> {
+fn decision_notices(before: &Decision, after: &Decision, now: Instant) -> Vec<Notice> {
     if before == after {
         return Vec::new();
     }
     let mut notices = Vec::new();
-    let (word, cluster) = told(after);
-    if told(before) != (word, cluster) {
+    let (word, cluster) = summarize_decision(after);
+    if summarize_decision(before) != (word, cluster) {
         let cluster = cluster.map(|id| format!(", cluster {id}")).unwrap_or_default();
         let more = [("decision", word.to_owned()), ("cluster", cluster)];
         notices.push(Notice::new(&notice::DECISION, (now, now), vec![], None, &more));
@@ -310,7 +315,7 @@ fn decided(before: &Decision, after: &Decision, now: Instant) -> Vec<Notice> {
 }
 
 /// Returns the decision's name and the id of the cluster that it refers to.
-fn told(decision: &Decision) -> (&'static str, Option<ClusterId>) {
+fn summarize_decision(decision: &Decision) -> (&'static str, Option<ClusterId>) {
     match decision {
         Decision::Wait { .. } => ("wait", None),
         Decision::Bootstrap(group) => ("bootstrap", Some(group.cluster_id)),
@@ -321,7 +326,7 @@ fn told(decision: &Decision) -> (&'static str, Option<ClusterId>) {
 }
 
 /// Formats the time since `since` in whole seconds, with a minimum of one.
-fn lasted(since: Instant, now: Instant) -> String {
+fn format_elapsed(since: Instant, now: Instant) -> String {
     let seconds = now.saturating_duration_since(since).as_secs().max(1);
     humantime::format_duration(Duration::from_secs(seconds)).to_string()
 }

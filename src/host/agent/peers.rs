@@ -11,26 +11,26 @@ use tokio::task::JoinSet;
 use crate::{membership::Membership, node::NodeId, state_dir::StateDir};
 
 /// Shortest interval between two writes of the members' addresses.
-const INTERVAL: Duration = Duration::from_secs(10);
+const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The most recently cached addresses, and any write in progress.
-pub(super) struct KeptPeers {
+pub(super) struct PeerAddressCache {
     state: Arc<StateDir>,
     peers: Vec<SocketAddr>,
-    next_at: Instant,
+    next_write_at: Instant,
     writes: JoinSet<()>,
 }
 
-impl KeptPeers {
+impl PeerAddressCache {
     pub(super) fn new(state: Arc<StateDir>, now: Instant) -> Self {
-        Self { state, peers: Vec::new(), next_at: now, writes: JoinSet::new() }
+        Self { state, peers: Vec::new(), next_write_at: now, writes: JoinSet::new() }
     }
 
     /// Saves the addresses of the active members other than `me` if they have changed. Writes on a blocking thread,
     /// because the disk may be slow. A node that is alone keeps its previously cached addresses.
-    pub(super) fn keep(&mut self, membership: &Membership, me: NodeId, now: Instant) {
+    pub(super) fn save_if_changed(&mut self, membership: &Membership, me: NodeId, now: Instant) {
         self.reap();
-        if now < self.next_at || !self.writes.is_empty() {
+        if now < self.next_write_at || !self.writes.is_empty() {
             return;
         }
         let others = membership.active().filter(|member| member.id != me);
@@ -39,7 +39,7 @@ impl KeptPeers {
             return;
         }
         self.peers.clone_from(&peers);
-        self.next_at = now + INTERVAL;
+        self.next_write_at = now + MIN_WRITE_INTERVAL;
         let state = self.state.clone();
         self.writes.spawn_blocking(move || {
             if let Err(error) = state.keep_peers(&peers) {

@@ -8,38 +8,40 @@ use std::{
 
 use tokio::sync::watch;
 
-use super::{lasting::Lasting, noticing::Noticing};
+use super::{lasting::ReasonLog, noticing::SnapshotDiffer};
 use crate::{
     api::diagnosis::observations::Observations,
-    budget::Use,
-    gossip::DialUse,
+    budget::QuotaUsage,
+    gossip::DialStats,
     machine::{Machine, Seed},
     membership::Membership,
     retry_join::Update,
-    servers::{Seen, ServerHealth},
-    snapshot::{About, Discovery, LostVoters, ProviderReport, Snapshot, Versions, Writes},
+    servers::{PolledServerStatus, ServerHealth},
+    snapshot::{
+        AgentStartupInfo, Discovery, LostVoters, MemberVersions, ProviderReport, Snapshot, StateWriteStats,
+    },
 };
 
 /// Interval at which a snapshot is published even if nothing has changed, to keep `last_heard` current.
-const REFRESH: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Time by which a refresh may be delayed, so that it can share a wake-up with other work such as a probe.
 const REFRESH_SLACK: Duration = Duration::from_millis(400);
 /// Log target of the per-member messages, for use in `--log-level`.
-const MEMBERS: &str = "chronik_agent::members";
+const MEMBERS_LOG_TARGET: &str = "chronik_agent::members";
 
 /// The snapshot publisher. The latest snapshot is stored only in the watch channel.
 pub(super) struct Publisher {
-    about: Arc<About>,
+    about: Arc<AgentStartupInfo>,
     discovery: Arc<Discovery>,
     /// The observed state of the local server, if a driver polls it.
-    server: Option<Arc<Seen>>,
+    server: Option<Arc<PolledServerStatus>>,
     /// Published on its own channel because [`Snapshot`] is a public struct that cannot gain fields.
     pub(super) server_health: watch::Sender<ServerHealth>,
-    pub(super) versions: watch::Sender<Arc<Versions>>,
+    pub(super) versions: watch::Sender<Arc<MemberVersions>>,
     pub(super) data_loss: watch::Sender<LostVoters>,
     snapshots: watch::Sender<Arc<Snapshot>>,
-    noticing: Noticing,
-    lasting: Lasting,
+    differ: SnapshotDiffer,
+    reason_log: ReasonLog,
     refresh_at: Instant,
 }
 
@@ -47,15 +49,15 @@ impl Publisher {
     /// Creates a publisher, and returns it with the receiver of its snapshots.
     pub(super) fn new(
         machine: &Machine,
-        about: Arc<About>,
+        about: Arc<AgentStartupInfo>,
         reports: Vec<ProviderReport>,
     ) -> (Self, watch::Receiver<Arc<Snapshot>>) {
         let refresh_at = about.started.instant;
         let discovery = Arc::new(Discovery { index: 1, providers: reports });
         let first = Arc::new(snapshot(machine, &about, &discovery, None, None, refresh_at));
-        let noticing = Noticing::new(&first);
+        let noticing = SnapshotDiffer::new(&first);
         let (snapshots, seen) = watch::channel(first);
-        let lasting = Lasting::default();
+        let lasting = ReasonLog::default();
         let server_health = watch::Sender::default();
         let versions = watch::Sender::new(versions(machine));
         (
@@ -67,8 +69,8 @@ impl Publisher {
                 versions,
                 data_loss: watch::Sender::default(),
                 snapshots,
-                noticing,
-                lasting,
+                differ: noticing,
+                reason_log: lasting,
                 refresh_at,
             },
             seen,
@@ -76,7 +78,7 @@ impl Publisher {
     }
 
     /// Returns the time at which the event loop must wake up to refresh the snapshot.
-    pub(super) fn due(&self) -> Instant {
+    pub(super) fn next_deadline(&self) -> Instant {
         self.refresh_at + REFRESH_SLACK
     }
 
@@ -86,7 +88,7 @@ impl Publisher {
     }
 
     /// Stores a provider's latest report.
-    pub(super) fn take_update(&mut self, Update { position, report }: Update) {
+    pub(super) fn update_provider(&mut self, Update { position, report }: Update) {
         let discovery = Arc::make_mut(&mut self.discovery);
         // Ignore a late report from a provider that a reload has just replaced.
         let known = discovery.providers.get_mut(position).filter(|known| known.spec == report.spec);
@@ -117,7 +119,7 @@ impl Publisher {
     }
 
     /// Stores the latest observation of the local server.
-    pub(super) fn take_server(&mut self, seen: Seen, now: Instant) {
+    pub(super) fn update_server(&mut self, seen: PolledServerStatus, now: Instant) {
         if self.server.as_ref().is_none_or(|last| last.index != seen.index) {
             self.refresh(now);
         }
@@ -125,7 +127,7 @@ impl Publisher {
     }
 
     /// Returns true if any provider has not yet had a successful poll.
-    pub(super) fn has_unheard_provider(&self) -> bool {
+    pub(super) fn has_pending_provider(&self) -> bool {
         self.discovery.providers.iter().any(|report| report.answered.is_none())
     }
 
@@ -143,23 +145,23 @@ impl Publisher {
     pub(super) fn publish(
         &mut self,
         machine: &Machine,
-        (budgets, writes): (Vec<Use>, Writes),
+        (quotas, writes): (Vec<QuotaUsage>, StateWriteStats),
         leave_by: Option<Instant>,
         now: Instant,
     ) {
-        self.refresh_at = now + REFRESH;
-        let budgets = [budgets, dials(machine.gossip().dial_use())].concat();
+        self.refresh_at = now + REFRESH_INTERVAL;
+        let quotas = [quotas, dial_usage(machine.gossip().dial_use())].concat();
         let last = self.snapshots.borrow().clone();
         let mut next = Snapshot {
-            budgets,
+            budgets: quotas,
             writes,
             notices: last.notices.clone(),
             ..snapshot(machine, &self.about, &self.discovery, self.server.clone(), leave_by, now)
         };
         let data_lost = &self.data_loss.borrow().voters(&next);
         let server_health = &self.server_health.borrow().clone();
-        let mut notices = self.noticing.data_loss(Observations { snapshot: &next, server_health, data_lost });
-        notices.extend(self.noticing.follow(&last, &next));
+        let mut notices = self.differ.data_loss(Observations { snapshot: &next, server_health, data_lost });
+        notices.extend(self.differ.diff(&last, &next));
         for notice in notices {
             notice.log(
                 &humantime::format_rfc3339_seconds(self.about.started.wall_at(notice.since)).to_string(),
@@ -171,7 +173,7 @@ impl Publisher {
             self.versions.send_replace(versions(machine));
             log_changes(&last.membership, &next.membership);
         }
-        self.lasting.follow(&next.founding, &self.about, now);
+        self.reason_log.update(&next.founding, &self.about, now);
         let has_news = last.membership.index != next.membership.index
             || last.quorum.index != next.quorum.index
             || last.founding.index != next.founding.index
@@ -188,7 +190,7 @@ impl Publisher {
     }
 }
 
-fn versions(machine: &Machine) -> Arc<Versions> {
+fn versions(machine: &Machine) -> Arc<MemberVersions> {
     let ids = machine.membership().members.keys();
     Arc::new(ids.filter_map(|id| Some((*id, machine.gossip().agent_version(*id)?.clone()))).collect())
 }
@@ -200,9 +202,9 @@ fn server_index(snapshot: &Snapshot) -> Option<u64> {
 /// Builds a snapshot of the current state.
 fn snapshot(
     machine: &Machine,
-    about: &Arc<About>,
+    about: &Arc<AgentStartupInfo>,
     discovery: &Arc<Discovery>,
-    server: Option<Arc<Seen>>,
+    server: Option<Arc<PolledServerStatus>>,
     leave_by: Option<Instant>,
     now: Instant,
 ) -> Snapshot {
@@ -215,7 +217,7 @@ fn snapshot(
         server,
         counters: machine.counters(),
         budgets: Vec::new(),
-        writes: Writes::default(),
+        writes: StateWriteStats::default(),
         notices: Arc::default(),
         encryption: machine.secrecy(),
         joined: machine.gossip().joined(),
@@ -224,10 +226,10 @@ fn snapshot(
     }
 }
 
-fn dials(DialUse { in_flight, waiting, given_up }: DialUse) -> Vec<Use> {
-    let (most, waits) = (DialUse::MAX_IN_FLIGHT, DialUse::MAX_WAITING);
-    let under_way = Use { name: "dials", used: in_flight, limit: most, refused: 0 };
-    vec![under_way, Use { name: "dials_waiting", used: waiting, limit: waits, refused: given_up }]
+fn dial_usage(DialStats { in_flight, waiting, given_up }: DialStats) -> Vec<QuotaUsage> {
+    let (max, waits) = (DialStats::MAX_IN_FLIGHT, DialStats::MAX_WAITING);
+    let under_way = QuotaUsage { name: "dials", used: in_flight, limit: max, refused: 0 };
+    vec![under_way, QuotaUsage { name: "dials_waiting", used: waiting, limit: waits, refused: given_up }]
 }
 
 /// Logs at debug level each member that is new or whose status or epoch changed. Notices summarise the same changes.
@@ -238,9 +240,9 @@ fn log_changes(before: &Membership, after: &Membership) {
         match before {
             Some(before) if before.status == status && before.epoch == member.epoch => {}
             Some(before) => {
-                tracing::debug!(target: MEMBERS, %name, %id, %addr, %status, was = %before.status, "member")
+                tracing::debug!(target: MEMBERS_LOG_TARGET, %name, %id, %addr, %status, was = %before.status, "member")
             }
-            None => tracing::debug!(target: MEMBERS, %name, %id, %addr, %status, "member"),
+            None => tracing::debug!(target: MEMBERS_LOG_TARGET, %name, %id, %addr, %status, "member"),
         }
     }
 }

@@ -6,28 +6,28 @@ use tokio::sync::oneshot;
 
 use crate::{
     gossip::{JoinId, KeysId},
-    handle::{JoinOutcome, NotDone, Reply, Unwritten},
+    handle::{HandleError, JoinOutcome, Reply, Unwritten},
     wire::MemberKeys,
 };
 
 /// A reply deferred until the end of the current event loop iteration.
-type Answer = Box<dyn FnOnce() + Send>;
+type DeferredReply = Box<dyn FnOnce() + Send>;
 
 /// A reply deferred until a disk write finishes. It reports an error if the write fails.
-type DurableAnswer = Box<dyn FnOnce(Result<(), Unwritten>) + Send>;
+type DurableReply = Box<dyn FnOnce(Result<(), Unwritten>) + Send>;
 
 /// The pending replies, grouped by the event that each is waiting for.
 #[derive(Default)]
-pub(super) struct Replies {
+pub(super) struct PendingReplies {
     joins: BTreeMap<JoinId, oneshot::Sender<Vec<JoinOutcome>>>,
     keys: BTreeMap<KeysId, oneshot::Sender<Option<Vec<MemberKeys>>>>,
-    goodbyes: Vec<oneshot::Sender<()>>,
-    turn: Vec<Answer>,
-    durable: Vec<DurableAnswer>,
+    leaves: Vec<oneshot::Sender<()>>,
+    deferred: Vec<DeferredReply>,
+    durable: Vec<DurableReply>,
 }
 
-impl Replies {
-    pub(super) fn await_join(&mut self, join: JoinId, reply: oneshot::Sender<Vec<JoinOutcome>>) {
+impl PendingReplies {
+    pub(super) fn reply_after_join(&mut self, join: JoinId, reply: oneshot::Sender<Vec<JoinOutcome>>) {
         self.joins.insert(join, reply);
     }
 
@@ -36,29 +36,33 @@ impl Replies {
         self.joins.len()
     }
 
-    pub(super) fn await_keys(&mut self, asked: KeysId, reply: oneshot::Sender<Option<Vec<MemberKeys>>>) {
+    pub(super) fn reply_after_keys(
+        &mut self,
+        asked: KeysId,
+        reply: oneshot::Sender<Option<Vec<MemberKeys>>>,
+    ) {
         self.keys.insert(asked, reply);
     }
 
-    pub(super) fn await_goodbye(&mut self, reply: oneshot::Sender<()>) {
-        self.goodbyes.push(reply);
+    pub(super) fn reply_after_leave(&mut self, reply: oneshot::Sender<()>) {
+        self.leaves.push(reply);
     }
 
     /// Sends `answer` at the end of this loop iteration. By then the snapshot shows the change, so the client's next
     /// read sees it, and any state that the reply depends on is on disk.
-    pub(super) fn await_turn<T: Send + 'static>(&mut self, reply: oneshot::Sender<T>, answer: T) {
-        self.turn.push(Box::new(move || send(reply, answer)));
+    pub(super) fn reply_after_iteration<T: Send + 'static>(&mut self, reply: oneshot::Sender<T>, answer: T) {
+        self.deferred.push(Box::new(move || send(reply, answer)));
     }
 
     /// Sends `answer` once the change is on disk, or an error if the write fails.
-    pub(super) fn await_disk<T: Send + 'static, R: Send + 'static>(
+    pub(super) fn reply_after_write<T: Send + 'static, R: Send + 'static>(
         &mut self,
         reply: Reply<T, R>,
         answer: Result<T, R>,
     ) {
         self.durable.push(Box::new(move |written| {
-            let written = written.map_err(NotDone::Unwritten);
-            send(reply, written.and_then(|()| answer.map_err(NotDone::Refused)));
+            let written = written.map_err(HandleError::Unwritten);
+            send(reply, written.and_then(|()| answer.map_err(HandleError::Refused)));
         }));
     }
 
@@ -74,14 +78,14 @@ impl Replies {
         }
     }
 
-    pub(super) fn goodbye_said(&mut self) {
-        self.goodbyes.drain(..).for_each(|reply| send(reply, ()));
+    pub(super) fn leave_announced(&mut self) {
+        self.leaves.drain(..).for_each(|reply| send(reply, ()));
     }
 
     /// Sends the replies deferred to the end of this loop iteration. Also sends those waiting for the disk, unless
     /// `written` is `None` because a write is still in progress.
-    pub(super) fn end_turn(&mut self, written: Option<&Result<(), Unwritten>>) {
-        self.turn.drain(..).for_each(|answer| answer());
+    pub(super) fn flush(&mut self, written: Option<&Result<(), Unwritten>>) {
+        self.deferred.drain(..).for_each(|answer| answer());
         if let Some(written) = written {
             self.durable.drain(..).for_each(|answer| answer(written.clone()));
         }

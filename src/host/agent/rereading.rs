@@ -9,33 +9,33 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::{error::AgentError, settings};
 use crate::{
     config::{Change, Config, DEFAULT_GOSSIP_PORT, sources::Sources},
-    configuration::{Answered, Configuration, InUse, Request, Wanted},
+    configuration::{ActiveConfig, ConfigUpdate, ConfigUpdateRequest, ConfigUpdateResult, LiveConfig},
     handle::Handle,
     key_file,
     log::subscriber::Levels,
-    shutdown::Hangups,
+    shutdown::SighupListener,
     token::Token,
 };
 
 /// The owner of the live configuration. It outlives in-process restarts of the agent.
 #[derive(Debug)]
-pub(super) struct Keeper {
+pub(super) struct ConfigReloader {
     sources: Sources,
     levels: Levels,
-    in_use: watch::Sender<Arc<InUse>>,
-    requests: mpsc::Receiver<Request>,
-    hangups: Hangups,
+    active: watch::Sender<Arc<ActiveConfig>>,
+    requests: mpsc::Receiver<ConfigUpdateRequest>,
+    sighup: SighupListener,
 }
 
 /// A configuration change that has been validated but not yet applied.
-struct Checked {
+struct ValidatedConfigChange {
     sources: Sources,
     config: Config,
     token: Option<Token>,
     changes: Vec<Change>,
 }
 
-impl Keeper {
+impl ConfigReloader {
     /// Creates the owner of `config`, which was built from `sources`, and returns it with a handle for readers.
     ///
     /// # Errors
@@ -44,35 +44,35 @@ impl Keeper {
         config: Config,
         sources: Sources,
         levels: Levels,
-    ) -> Result<(Self, Configuration), AgentError> {
+    ) -> Result<(Self, LiveConfig), AgentError> {
         let token = config.http_token_file.as_deref().map(Token::read).transpose()?;
-        let (configuration, in_use, requests) = Configuration::new(Arc::new(config), token);
-        let hangups = Hangups::catch("run `chronik-agent config reload` to reload the --config file");
-        Ok((Self { sources, levels, in_use, requests, hangups }, configuration))
+        let (configuration, in_use, requests) = LiveConfig::new(Arc::new(config), token);
+        let hangups = SighupListener::catch("run `chronik-agent config reload` to reload the --config file");
+        Ok((Self { sources, levels, active: in_use, requests, sighup: hangups }, configuration))
     }
 
     /// Applies each reload or override request to the agent behind `handle`.
-    pub(super) async fn keep(&mut self, handle: &Handle) {
+    pub(super) async fn serve(&mut self, handle: &Handle) {
         loop {
             let (wanted, reply) = tokio::select! {
-                () = self.hangups.next() => (Wanted::Reading, None),
+                () = self.sighup.next() => (ConfigUpdate::Reading, None),
                 Some((wanted, reply)) = self.requests.recv() => (wanted, Some(reply)),
             };
             let changed = self.change(wanted, handle).await;
-            tell(&changed);
+            log_result(&changed);
             // The client may have gone.
-            reply.map(|reply: oneshot::Sender<Answered>| reply.send(changed).ok());
+            reply.map(|reply: oneshot::Sender<ConfigUpdateResult>| reply.send(changed).ok());
         }
     }
 
-    async fn change(&mut self, wanted: Wanted, handle: &Handle) -> Answered {
-        let (sources, before) = (self.sources.clone(), self.in_use.borrow().clone());
-        let reads = matches!(wanted, Wanted::Reading);
+    async fn change(&mut self, wanted: ConfigUpdate, handle: &Handle) -> ConfigUpdateResult {
+        let (sources, before) = (self.sources.clone(), self.active.borrow().clone());
+        let reads = matches!(wanted, ConfigUpdate::Reading);
         let used = before.config.clone();
         // Disk I/O may be slow, so it runs on a blocking thread.
-        let checked = tokio::task::spawn_blocking(move || check(&used, &sources, wanted));
+        let checked = tokio::task::spawn_blocking(move || validate_change(&used, &sources, wanted));
         let checked = checked.await.map_err(|error| error.to_string())??;
-        let Checked { sources, config, token, mut changes } = checked;
+        let ValidatedConfigChange { sources, config, token, mut changes } = checked;
         let announced = settings::metadata(&config, handle.snapshot().about.advertised);
         let announced = handle.announce(announced.endpoints, announced.tags).await;
         announced.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
@@ -80,7 +80,12 @@ impl Keeper {
         self.sources = sources;
         let waiting = changes.iter().filter(|change| change.waits).cloned().collect();
         let readings = before.readings + u64::from(reads);
-        self.in_use.send_replace(Arc::new(InUse { config: Arc::new(config), token, waiting, readings }));
+        self.active.send_replace(Arc::new(ActiveConfig {
+            config: Arc::new(config),
+            token,
+            waiting,
+            readings,
+        }));
         // Report changes that need a restart only for a reload, not for a run-time override.
         changes.retain(|change| reads || !change.waits);
         Ok(changes)
@@ -88,10 +93,14 @@ impl Keeper {
 }
 
 /// Builds the new configuration and validates it, including its token file, key file and providers, as at startup.
-fn check(used: &Config, sources: &Sources, wanted: Wanted) -> Result<Checked, String> {
+fn validate_change(
+    used: &Config,
+    sources: &Sources,
+    wanted: ConfigUpdate,
+) -> Result<ValidatedConfigChange, String> {
     let sources = match wanted {
-        Wanted::Reading => sources.reread(),
-        Wanted::Saying { tags, log_level } => sources.say(tags, log_level.as_deref()),
+        ConfigUpdate::Reading => sources.reread(),
+        ConfigUpdate::Saying { tags, log_level } => sources.say(tags, log_level.as_deref()),
     };
     let sources = sources.map_err(|error| error.to_string())?;
     let next = sources.config().map_err(|error| error.to_string())?;
@@ -105,11 +114,11 @@ fn check(used: &Config, sources: &Sources, wanted: Wanted) -> Result<Checked, St
     if let Some(path) = &config.encrypt_key_file {
         key_file::read(path).map_err(|error| error.to_string())?;
     }
-    Ok(Checked { sources, config, token, changes })
+    Ok(ValidatedConfigChange { sources, config, token, changes })
 }
 
 /// Logs one line per change, or the error.
-fn tell(changed: &Answered) {
+fn log_result(changed: &ConfigUpdateResult) {
     match changed {
         Ok(changes) if changes.is_empty() => {
             tracing::info!("reloaded the configuration: nothing has changed")

@@ -3,13 +3,13 @@
 use std::{net::SocketAddr, num::NonZeroU16};
 
 use crate::{
-    bootstrap::{self, BallotTiming, Entry, Words},
+    bootstrap::{self, BallotTiming, DirectiveScope, ServerJoinMethod},
     config::{Config, Profile},
     gossip::{Settings, Timing},
     machine::zone_of,
-    membership::{FoundingNews, Metadata},
+    membership::{BootstrapSummary, Metadata},
     node::Endpoints,
-    reporter::Policy,
+    reporter::MembershipPolicy,
     servers::Driver,
 };
 
@@ -24,14 +24,16 @@ pub(super) fn metadata(config: &Config, advertised: SocketAddr) -> Metadata {
     Metadata {
         name: config.node_name.clone(),
         role: config.role,
-        expect: config.terms().and_then(|terms| NonZeroU16::new(u16::try_from(terms.expect()).ok()?)),
+        expect: config
+            .terms()
+            .and_then(|expectation| NonZeroU16::new(u16::try_from(expectation.expect()).ok()?)),
         endpoints: endpoints.collect(),
         tags: config.tags.clone(),
-        founding: FoundingNews::default(),
+        founding: BootstrapSummary::default(),
     }
 }
 
-pub(super) fn founding(
+pub(super) fn bootstrap_config(
     config: &Config,
     settings: &Settings,
     driver: Option<&dyn Driver>,
@@ -46,12 +48,12 @@ pub(super) fn founding(
         terms: config.terms(),
         admission: config.admission,
         entry: match driver {
-            Some(driver) if driver.kind().facts().takes_place_itself => Entry::ByItself,
-            Some(driver) if driver.ability().is_some() => Entry::Admitted,
-            Some(_) | None => Entry::Free,
+            Some(driver) if driver.kind().facts().takes_place_itself => ServerJoinMethod::ByItself,
+            Some(driver) if driver.ability().is_some() => ServerJoinMethod::Admitted,
+            Some(_) | None => ServerJoinMethod::Free,
         },
         seed_gate: config.seed_gate,
-        words: if settings.encryption.is_some() { Words::Everywhere } else { Words::Here },
+        words: if settings.encryption.is_some() { DirectiveScope::Everywhere } else { DirectiveScope::Here },
         timing: ballot_timing(config.profile),
     }
 }
@@ -66,11 +68,11 @@ pub(super) fn driver(config: &Config, settings: &Settings) -> Option<(Box<dyn Dr
 }
 
 /// Returns the policy for adding and removing members of the server's cluster.
-pub(super) fn policy(config: &Config) -> Policy {
-    Policy {
+pub(super) fn policy(config: &Config) -> MembershipPolicy {
+    MembershipPolicy {
         voters: config.voters,
         replace_failed: config.replace_failed.0,
-        has_group_key: config.encrypt_key_file.is_some(),
+        has_gossip_key: config.encrypt_key_file.is_some(),
     }
 }
 

@@ -4,42 +4,42 @@ use std::{collections::BTreeMap, time::Instant};
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::replies::Replies;
+use super::replies::PendingReplies;
 use crate::{
-    council::{Account, Event, Granted, Outcome, Verdict, Wish},
-    handle::CouncilCommand,
+    council::{AgentStatusReport, ChangeRequest, ChangeResponse, ChangeResult, ChangeResultKind, Event},
+    handle::MembershipRpcCommand,
     machine::Machine,
     membership::Member,
     node::{NodeId, Role},
-    reporter::{Answering, Wished},
+    reporter::{ChangeRequester, QueuedChangeRequest},
 };
 
 /// Capacity of the queue of membership change requests. It is small because operators issue few.
-pub(super) const QUEUE: usize = 8;
+pub(super) const MAX_QUEUED_REQUESTS: usize = 8;
 
 /// The in-flight membership RPCs, with the clients that are waiting for other nodes to respond.
-pub(super) struct Talks {
+pub(super) struct MembershipRpcRouter {
     /// The channel to the reporter task, which handles membership change requests if the local server is the leader.
-    reporter: mpsc::Sender<Wished>,
-    surveys: BTreeMap<u64, oneshot::Sender<BTreeMap<NodeId, Account>>>,
-    wishes: BTreeMap<u64, oneshot::Sender<Outcome>>,
+    reconciler: mpsc::Sender<QueuedChangeRequest>,
+    surveys: BTreeMap<u64, oneshot::Sender<BTreeMap<NodeId, AgentStatusReport>>>,
+    forwarded_requests: BTreeMap<u64, oneshot::Sender<ChangeResponse>>,
 }
 
-impl Talks {
-    pub(super) fn new(reporter: mpsc::Sender<Wished>) -> Self {
-        Self { reporter, surveys: BTreeMap::new(), wishes: BTreeMap::new() }
+impl MembershipRpcRouter {
+    pub(super) fn new(reporter: mpsc::Sender<QueuedChangeRequest>) -> Self {
+        Self { reconciler: reporter, surveys: BTreeMap::new(), forwarded_requests: BTreeMap::new() }
     }
 
     /// Handles a membership command from a local client.
-    pub(super) fn take(
+    pub(super) fn handle_command(
         &mut self,
-        command: CouncilCommand,
+        command: MembershipRpcCommand,
         machine: &mut Machine,
-        replies: &mut Replies,
+        replies: &mut PendingReplies,
         now: Instant,
     ) {
         match command {
-            CouncilCommand::Survey { about, among, reply } => {
+            MembershipRpcCommand::Survey { about, among, reply } => {
                 let me = machine.me().id;
                 let is_asked = |member: &&Member| {
                     member.id != me
@@ -50,54 +50,68 @@ impl Talks {
                 self.surveys.retain(|_, reply| !reply.is_closed());
                 self.surveys.insert(number, reply);
             }
-            CouncilCommand::Tell(words) => {
+            MembershipRpcCommand::Tell(words) => {
                 words.into_iter().for_each(|(to, word)| machine.council().tell(to, word));
             }
-            CouncilCommand::Wish { leader, verb, node, ticket, reply } if leader == machine.me().id => {
-                let wished = Wished { verb, node, does: ticket.is_some(), answering: Answering::Here(reply) };
-                self.hand_on(wished, machine, now);
+            MembershipRpcCommand::Wish { leader, verb, node, ticket, reply } if leader == machine.me().id => {
+                let wished = QueuedChangeRequest {
+                    operation: verb,
+                    node,
+                    execute: ticket.is_some(),
+                    requester: ChangeRequester::Local(reply),
+                };
+                self.send_to_reconciler(wished, machine, now);
             }
-            CouncilCommand::Wish { leader, verb, node, ticket, reply } => {
+            MembershipRpcCommand::Wish { leader, verb, node, ticket, reply } => {
                 let number = machine.council().wish(leader, verb, node, ticket);
-                self.wishes.retain(|_, reply| !reply.is_closed());
-                self.wishes.insert(number, reply);
+                self.forwarded_requests.retain(|_, reply| !reply.is_closed());
+                self.forwarded_requests.insert(number, reply);
             }
-            CouncilCommand::Recover { cluster_id, reply } => {
+            MembershipRpcCommand::Recover { cluster_id, reply } => {
                 let taken = machine.bootstrap().recover(cluster_id, now);
-                replies.await_disk(reply, taken);
+                replies.reply_after_write(reply, taken);
             }
-            CouncilCommand::Grant { to, wish, granted } => {
-                machine.council().answer_wish(to, &wish, granted, now);
+            MembershipRpcCommand::Grant { to, wish: request, granted } => {
+                machine.council().answer_wish(to, &request, granted, now);
             }
         }
     }
 
     /// Handles a membership RPC event from the state machine.
-    pub(super) fn act(&mut self, event: Event, machine: &mut Machine, now: Instant) {
+    pub(super) fn handle_event(&mut self, event: Event, machine: &mut Machine, now: Instant) {
         match event {
-            Event::Surveyed(number, mut accounts) => {
+            Event::Surveyed(number, mut reports) => {
                 if let Some(reply) = self.surveys.remove(&number) {
-                    accounts.insert(machine.me().id, machine.account(now));
+                    reports.insert(machine.me().id, machine.account(now));
                     // The reporter may have ended.
-                    reply.send(accounts).ok();
+                    reply.send(reports).ok();
                 }
             }
             Event::Outcome(number, outcome) => {
-                if let Some(reply) = self.wishes.remove(&number) {
+                if let Some(reply) = self.forwarded_requests.remove(&number) {
                     // The client may have gone.
                     reply.send(outcome).ok();
                 }
             }
-            Event::Wished(from, wish) => {
-                let Wish { verb, node, ticket, .. } = wish.clone();
-                let answering = Answering::There(from, wish);
-                self.hand_on(Wished { verb, node, does: ticket.is_some(), answering }, machine, now);
+            Event::Wished(from, request) => {
+                let ChangeRequest { verb, node, ticket, .. } = request.clone();
+                let answering = ChangeRequester::Remote(from, request);
+                self.send_to_reconciler(
+                    QueuedChangeRequest {
+                        operation: verb,
+                        node,
+                        execute: ticket.is_some(),
+                        requester: answering,
+                    },
+                    machine,
+                    now,
+                );
             }
         }
     }
 
-    fn hand_on(&mut self, wished: Wished, machine: &mut Machine, now: Instant) {
-        let Err(refused) = self.reporter.try_send(wished) else { return };
+    fn send_to_reconciler(&mut self, wished: QueuedChangeRequest, machine: &mut Machine, now: Instant) {
+        let Err(refused) = self.reconciler.try_send(wished) else { return };
         let text = match refused {
             mpsc::error::TrySendError::Full(_) => {
                 "too many membership change requests are queued: retry in a moment"
@@ -107,10 +121,11 @@ impl Talks {
                  --server"
             }
         };
-        let granted = Granted { verdict: Verdict::Refused, text: text.to_owned(), newcomer: None };
-        match refused.into_inner().answering {
-            Answering::Here(reply) => drop(reply.send(Outcome::here(granted))),
-            Answering::There(to, wish) => machine.council().answer_wish(to, &wish, granted, now),
+        let granted =
+            ChangeResult { verdict: ChangeResultKind::Refused, text: text.to_owned(), newcomer: None };
+        match refused.into_inner().requester {
+            ChangeRequester::Local(reply) => drop(reply.send(ChangeResponse::here(granted))),
+            ChangeRequester::Remote(to, request) => machine.council().answer_wish(to, &request, granted, now),
         }
     }
 }

@@ -10,58 +10,58 @@ use std::{
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::budget::{Use, source};
+use crate::budget::{QuotaUsage, source_key};
 
 /// Burst allowance of CPU time per source. A join by a node that knows 10,000 members uses half of it.
-const AT_ONCE: Duration =
+const BURST_ALLOWANCE: Duration =
     if cfg!(debug_assertions) { Duration::from_secs(8) } else { Duration::from_secs(1) };
 /// Divisor for a source's sustained share of event-loop time: a quarter.
-const SHARE: u32 = 4;
+const SHARE_DIVISOR: u32 = 4;
 /// Target maximum duration of one event loop iteration, so that probes and clients wait no longer than a network round
 /// trip.
-const TURN: Duration = Duration::from_millis(20);
+const TARGET_ITERATION_TIME: Duration = Duration::from_millis(20);
 /// Maximum number of tracked sources. When the table is full, the one with the least recent usage is evicted.
-const ACCOUNTS: usize = 1_024;
+const MAX_SOURCES: usize = 1_024;
 /// Minimum interval between log messages.
-const TOLD_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A leaky-bucket limiter of event-loop CPU time per source address.
 #[derive(Debug, Default)]
-pub(super) struct Tolls {
-    debts: BTreeMap<IpAddr, Debt>,
+pub(super) struct CpuLimiter {
+    sources: BTreeMap<IpAddr, SourceCpuUsage>,
     refused: u64,
-    told: Option<Instant>,
+    last_logged: Option<Instant>,
     /// The longest event loop iteration since the agent started.
-    longest: Duration,
+    longest_iteration: Duration,
     /// Number of event loop iterations that exceeded the target duration.
-    long_turns: u64,
+    slow_iterations: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Debt {
-    owed: Duration,
+struct SourceCpuUsage {
+    used: Duration,
     at: Instant,
 }
 
-impl Debt {
+impl SourceCpuUsage {
     /// Returns the CPU time still counted against the source at `now`.
-    fn left(&self, now: Instant) -> Duration {
-        self.owed.saturating_sub(now.saturating_duration_since(self.at) / SHARE)
+    fn remaining(&self, now: Instant) -> Duration {
+        self.used.saturating_sub(now.saturating_duration_since(self.at) / SHARE_DIVISOR)
     }
 }
 
-impl Tolls {
+impl CpuLimiter {
     /// Returns true if the source is within its allowance, so that its request should be handled.
-    pub(super) fn admit(&mut self, from: IpAddr, now: Instant) -> bool {
-        let debt = self.debts.get(&source(from)).map(|debt| debt.left(now));
-        if debt.is_none_or(|debt| debt < AT_ONCE) {
+    pub(super) fn allow(&mut self, from: IpAddr, now: Instant) -> bool {
+        let debt = self.sources.get(&source_key(from)).map(|debt| debt.remaining(now));
+        if debt.is_none_or(|debt| debt < BURST_ALLOWANCE) {
             return true;
         }
         self.refused += 1;
-        if self.told.is_none_or(|told| now.saturating_duration_since(told) >= TOLD_EVERY) {
-            self.told = Some(now);
+        if self.last_logged.is_none_or(|told| now.saturating_duration_since(told) >= LOG_INTERVAL) {
+            self.last_logged = Some(now);
             tracing::warn!(
-                budget = "core_milliseconds", %from, limit = AT_ONCE.as_secs_f64() * 1000.0, refused = self.refused,
+                budget = "core_milliseconds", %from, limit = BURST_ALLOWANCE.as_secs_f64() * 1000.0, refused = self.refused,
                 "a resource limit for peers and clients was reached: this source is using more than its share of the \
                  agent's time (logged at most once a minute)"
             );
@@ -70,43 +70,48 @@ impl Tolls {
     }
 
     /// Charges a source for the CPU time used since `began`.
-    pub(super) fn charge(&mut self, from: IpAddr, began: Took, now: Instant) {
+    pub(super) fn charge(&mut self, from: IpAddr, began: CpuStopwatch, now: Instant) {
         let took = began.elapsed();
-        let from = source(from);
-        if self.debts.len() >= ACCOUNTS && !self.debts.contains_key(&from) {
-            self.make_room(now);
+        let from = source_key(from);
+        if self.sources.len() >= MAX_SOURCES && !self.sources.contains_key(&from) {
+            self.evict(now);
         }
-        let debt = self.debts.entry(from).or_insert(Debt { owed: Duration::ZERO, at: now });
-        *debt = Debt { owed: debt.left(now) + took, at: now };
+        let debt = self.sources.entry(from).or_insert(SourceCpuUsage { used: Duration::ZERO, at: now });
+        *debt = SourceCpuUsage { used: debt.remaining(now) + took, at: now };
     }
 
-    fn make_room(&mut self, now: Instant) {
-        self.debts.retain(|_, debt| !debt.left(now).is_zero());
-        let least = self.debts.iter().min_by_key(|(_, debt)| debt.left(now)).map(|(from, _)| *from);
-        if self.debts.len() >= ACCOUNTS
+    fn evict(&mut self, now: Instant) {
+        self.sources.retain(|_, debt| !debt.remaining(now).is_zero());
+        let least = self.sources.iter().min_by_key(|(_, debt)| debt.remaining(now)).map(|(from, _)| *from);
+        if self.sources.len() >= MAX_SOURCES
             && let Some(least) = least
         {
-            self.debts.remove(&least);
+            self.sources.remove(&least);
         }
     }
 
     /// Records the duration of one event loop iteration.
-    pub(super) fn note_turn(&mut self, took: Duration) {
-        self.longest = self.longest.max(took);
-        self.long_turns += u64::from(took > TURN);
+    pub(super) fn record_iteration(&mut self, took: Duration) {
+        self.longest_iteration = self.longest_iteration.max(took);
+        self.slow_iterations += u64::from(took > TARGET_ITERATION_TIME);
     }
 
     /// Returns the usage of the heaviest source and the duration of the longest loop iteration, for metrics.
-    pub(super) fn use_now(&self, now: Instant) -> [Use; 2] {
-        let most = self.debts.values().map(|debt| debt.left(now)).max().unwrap_or_default();
+    pub(super) fn usage(&self, now: Instant) -> [QuotaUsage; 2] {
+        let max = self.sources.values().map(|debt| debt.remaining(now)).max().unwrap_or_default();
         let ms = |time: Duration| usize::try_from(time.as_millis()).unwrap_or(usize::MAX);
         [
-            Use { name: "core_milliseconds", used: ms(most), limit: ms(AT_ONCE), refused: self.refused },
-            Use {
+            QuotaUsage {
+                name: "core_milliseconds",
+                used: ms(max),
+                limit: ms(BURST_ALLOWANCE),
+                refused: self.refused,
+            },
+            QuotaUsage {
                 name: "turn_milliseconds",
-                used: ms(self.longest),
-                limit: ms(TURN),
-                refused: self.long_turns,
+                used: ms(self.longest_iteration),
+                limit: ms(TARGET_ITERATION_TIME),
+                refused: self.slow_iterations,
             },
         ]
     }
@@ -114,19 +119,19 @@ impl Tolls {
 
 /// A reading of this thread's CPU clock, which does not advance while the thread is descheduled.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Took(Duration);
+pub(super) struct CpuStopwatch(Duration);
 
-impl Took {
-    pub(super) fn begin() -> Self {
-        Self(of_this_thread())
+impl CpuStopwatch {
+    pub(super) fn start() -> Self {
+        Self(thread_cpu_time())
     }
 
     pub(super) fn elapsed(self) -> Duration {
-        of_this_thread().saturating_sub(self.0)
+        thread_cpu_time().saturating_sub(self.0)
     }
 }
 
-fn of_this_thread() -> Duration {
+fn thread_cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     let (secs, nanos) = (u64::try_from(time.tv_sec), u32::try_from(time.tv_nsec));
     Duration::new(secs.unwrap_or_default(), nanos.unwrap_or_default())
@@ -137,33 +142,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_has_had_its_share_waits_and_others_do_not() {
+    fn throttles_only_the_source_that_exceeded_its_share() {
         #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
         let begin = Instant::now();
         let (greedy, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
-        let mut tolls = Tolls::default();
-        let owes = |tolls: &mut Tolls, owed, at| tolls.debts.insert(greedy, Debt { owed, at });
-        assert!(tolls.admit(greedy, begin));
-        owes(&mut tolls, AT_ONCE, begin);
-        assert!(!tolls.admit(greedy, begin) && tolls.admit(other, begin));
-        assert_eq!(tolls.use_now(begin)[0].refused, 1);
-        assert!(tolls.admit(greedy, begin + Duration::from_millis(1)), "it pays as time passes");
-        owes(&mut tolls, 2 * AT_ONCE, begin);
+        let mut tolls = CpuLimiter::default();
+        let owes = |tolls: &mut CpuLimiter, owed, at| {
+            tolls.sources.insert(greedy, SourceCpuUsage { used: owed, at })
+        };
+        assert!(tolls.allow(greedy, begin));
+        owes(&mut tolls, BURST_ALLOWANCE, begin);
+        assert!(!tolls.allow(greedy, begin) && tolls.allow(other, begin));
+        assert_eq!(tolls.usage(begin)[0].refused, 1);
+        assert!(tolls.allow(greedy, begin + Duration::from_millis(1)), "it pays as time passes");
+        owes(&mut tolls, 2 * BURST_ALLOWANCE, begin);
         assert!(
-            !tolls.admit(greedy, begin + AT_ONCE * SHARE) && tolls.admit(greedy, begin + AT_ONCE * SHARE * 2)
+            !tolls.allow(greedy, begin + BURST_ALLOWANCE * SHARE_DIVISOR)
+                && tolls.allow(greedy, begin + BURST_ALLOWANCE * SHARE_DIVISOR * 2)
         );
     }
 
     #[test]
-    fn there_are_as_many_accounts_however_many_sources_there_are() {
+    fn source_table_is_bounded_and_keeps_heaviest_source() {
         #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
         let begin = Instant::now();
-        let mut tolls = Tolls::default();
-        tolls.debts.insert(IpAddr::from([9, 9, 9, 9]), Debt { owed: AT_ONCE * 9, at: begin });
+        let mut tolls = CpuLimiter::default();
+        tolls
+            .sources
+            .insert(IpAddr::from([9, 9, 9, 9]), SourceCpuUsage { used: BURST_ALLOWANCE * 9, at: begin });
         for number in 0..10_000_u32 {
-            tolls.charge(IpAddr::from(number.to_be_bytes()), Took(Duration::ZERO), begin);
+            tolls.charge(IpAddr::from(number.to_be_bytes()), CpuStopwatch(Duration::ZERO), begin);
         }
-        assert_eq!(tolls.debts.len(), ACCOUNTS);
-        assert!(tolls.debts.contains_key(&IpAddr::from([9, 9, 9, 9])), "whoever owes most is remembered");
+        assert_eq!(tolls.sources.len(), MAX_SOURCES);
+        assert!(tolls.sources.contains_key(&IpAddr::from([9, 9, 9, 9])), "whoever owes most is remembered");
     }
 }

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Command, ConfigureCommand, CouncilCommand, Handle, Stopped};
+use super::{Command, ConfigureCommand, Handle, MembershipRpcCommand, Stopped};
 use crate::{
-    council::{Account, Outcome, Verb},
+    council::{AgentStatusReport, ChangeOperation, ChangeResponse},
     gossip::MetadataTooLarge,
     node::{Endpoints, NodeId, Tags},
     snapshot::ProviderReport,
@@ -20,7 +20,8 @@ impl Handle {
         endpoints: Endpoints,
         tags: Tags,
     ) -> Result<Result<(), MetadataTooLarge>, Stopped> {
-        self.ask(|reply| Command::Configure(ConfigureCommand::Announce { endpoints, tags, reply })).await
+        self.send_command(|reply| Command::Configure(ConfigureCommand::Announce { endpoints, tags, reply }))
+            .await
     }
 
     /// Replaces the list of seed provider reports, keeping the given order.
@@ -28,30 +29,42 @@ impl Handle {
     /// # Errors
     /// `Stopped` if the agent has stopped.
     pub(crate) async fn set_providers(&self, reports: Vec<ProviderReport>) -> Result<(), Stopped> {
-        self.ask(|reply| Command::Configure(ConfigureCommand::Providers { reports, reply })).await
+        self.send_command(|reply| Command::Configure(ConfigureCommand::Providers { reports, reply })).await
     }
 
     /// Asks the other servers' agents for status reports, including which of the nodes in `about` they consider down.
     ///
     /// # Errors
     /// `Stopped` if the agent has stopped.
-    pub async fn survey(&self, about: BTreeSet<NodeId>) -> Result<BTreeMap<NodeId, Account>, Stopped> {
-        self.ask(|reply| Command::Council(CouncilCommand::Survey { about, among: false, reply })).await
+    pub async fn survey(
+        &self,
+        about: BTreeSet<NodeId>,
+    ) -> Result<BTreeMap<NodeId, AgentStatusReport>, Stopped> {
+        self.send_command(|reply| {
+            Command::Council(MembershipRpcCommand::Survey { about, among: false, reply })
+        })
+        .await
     }
 
     /// Asks the nodes in `about` whether and how they can reach each other.
     ///
     /// # Errors
     /// `Stopped` if the agent has stopped.
-    pub async fn survey_ways(&self, about: BTreeSet<NodeId>) -> Result<BTreeMap<NodeId, Account>, Stopped> {
-        self.ask(|reply| Command::Council(CouncilCommand::Survey { about, among: true, reply })).await
+    pub async fn survey_ways(
+        &self,
+        about: BTreeSet<NodeId>,
+    ) -> Result<BTreeMap<NodeId, AgentStatusReport>, Stopped> {
+        self.send_command(|reply| {
+            Command::Council(MembershipRpcCommand::Survey { about, among: true, reply })
+        })
+        .await
     }
 
     /// Sends a membership command without waiting for a reply.
     ///
     /// # Errors
     /// `Stopped` if the agent has stopped.
-    pub async fn council(&self, command: CouncilCommand) -> Result<(), Stopped> {
+    pub async fn council(&self, command: MembershipRpcCommand) -> Result<(), Stopped> {
         self.commands.send(Command::Council(command)).await.map_err(|_| Stopped)
     }
 
@@ -63,9 +76,12 @@ impl Handle {
     pub async fn wish(
         &self,
         leader: NodeId,
-        (verb, node): (Verb, String),
+        (operation, node): (ChangeOperation, String),
         ticket: Option<u64>,
-    ) -> Result<Outcome, Stopped> {
-        self.ask(|reply| Command::Council(CouncilCommand::Wish { leader, verb, node, ticket, reply })).await
+    ) -> Result<ChangeResponse, Stopped> {
+        self.send_command(|reply| {
+            Command::Council(MembershipRpcCommand::Wish { leader, verb: operation, node, ticket, reply })
+        })
+        .await
     }
 }

@@ -15,7 +15,7 @@ pub struct Unwritten(pub String);
 
 /// The reason why a request failed. `R` is the state machine's error type for rejecting it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NotDone<R = Infallible> {
+pub enum HandleError<R = Infallible> {
     /// The agent has stopped.
     #[error(transparent)]
     Stopped(#[from] Stopped),

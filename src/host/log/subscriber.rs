@@ -36,20 +36,20 @@ impl fmt::Debug for Levels {
 
 /// The kind of destination that standard error is connected to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reader {
+enum LogDestination {
     /// A terminal that shows colours.
-    Colours,
+    ColourTerminal,
     /// The systemd journal, which adds its own timestamps and expects a priority prefix on each line.
     Journal,
     /// A file, a pipe or a plain terminal.
     Plain,
 }
 
-impl Reader {
-    fn here() -> Self {
+impl LogDestination {
+    fn detect() -> Self {
         let variable = |name| std::env::var_os(name).unwrap_or_default().to_string_lossy().into_owned();
         let device = rustix::fs::fstat(io::stderr()).map(|file| format!("{}:{}", file.st_dev, file.st_ino));
-        Self::of(
+        Self::from_environment(
             io::stderr().is_terminal(),
             &device.unwrap_or_default(),
             [&variable("JOURNAL_STREAM"), &variable("NO_COLOR"), &variable("TERM")],
@@ -59,11 +59,11 @@ impl Reader {
     /// Detects the destination from the environment. `JOURNAL_STREAM` must match `device`, because child processes
     /// inherit it even if their standard error is redirected (systemd.exec(5)). `NO_COLOR` applies if it is not empty
     /// (no-color.org).
-    fn of(is_terminal: bool, device: &str, [journal, no_color, term]: [&str; 3]) -> Self {
+    fn from_environment(is_terminal: bool, device: &str, [journal, no_color, term]: [&str; 3]) -> Self {
         if !journal.is_empty() && journal == device {
             Self::Journal
         } else if is_terminal && no_color.is_empty() && term != "dumb" {
-            Self::Colours
+            Self::ColourTerminal
         } else {
             Self::Plain
         }
@@ -75,23 +75,28 @@ impl Reader {
 /// # Errors
 /// Fails if the writer thread cannot be spawned.
 pub fn begin(is_json: bool, levels: &Targets) -> io::Result<(Log, Levels)> {
-    let reader = Reader::here();
-    let log = Log::on_standard_error(reader == Reader::Colours, reader == Reader::Journal)?;
+    let reader = LogDestination::detect();
+    let log =
+        Log::on_standard_error(reader == LogDestination::ColourTerminal, reader == LogDestination::Journal)?;
     let lines = tracing_subscriber::fmt()
         .with_max_level(LevelFilter::TRACE)
         .with_writer(log.clone())
         // Internal errors would be printed by a macro that panics if standard error is closed.
         .log_internal_errors(false)
-        .with_ansi(reader == Reader::Colours);
+        .with_ansi(reader == LogDestination::ColourTerminal);
     let levels = match (is_json, reader) {
-        (true, _) => filtered(lines.json().flatten_event(true).finish(), levels),
-        (false, Reader::Journal) => filtered(lines.without_time().with_level(false).finish(), levels),
-        (false, Reader::Colours | Reader::Plain) => filtered(lines.finish(), levels),
+        (true, _) => install_with_filter(lines.json().flatten_event(true).finish(), levels),
+        (false, LogDestination::Journal) => {
+            install_with_filter(lines.without_time().with_level(false).finish(), levels)
+        }
+        (false, LogDestination::ColourTerminal | LogDestination::Plain) => {
+            install_with_filter(lines.finish(), levels)
+        }
     };
     Ok((log, levels))
 }
 
-fn filtered<S>(lines: S, levels: &Targets) -> Levels
+fn install_with_filter<S>(lines: S, levels: &Targets) -> Levels
 where
     S: Subscriber + for<'a> LookupSpan<'a> + Send + Sync,
 {
@@ -108,12 +113,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_journal_is_known_by_its_device_and_colours_are_for_those_who_see_them() {
-        assert_eq!(Reader::of(false, "9:71", ["9:71", "", ""]), Reader::Journal);
-        assert_eq!(Reader::of(true, "9:72", ["9:71", "", "xterm"]), Reader::Colours);
+    fn detects_journal_by_device_and_colour_by_terminal() {
+        assert_eq!(
+            LogDestination::from_environment(false, "9:71", ["9:71", "", ""]),
+            LogDestination::Journal
+        );
+        assert_eq!(
+            LogDestination::from_environment(true, "9:72", ["9:71", "", "xterm"]),
+            LogDestination::ColourTerminal
+        );
         for [no_color, term] in [["1", "xterm"], ["", "dumb"]] {
-            assert_eq!(Reader::of(true, "", ["", no_color, term]), Reader::Plain);
+            assert_eq!(
+                LogDestination::from_environment(true, "", ["", no_color, term]),
+                LogDestination::Plain
+            );
         }
-        assert_eq!(Reader::of(false, "", ["", "", "xterm"]), Reader::Plain);
+        assert_eq!(LogDestination::from_environment(false, "", ["", "", "xterm"]), LogDestination::Plain);
     }
 }

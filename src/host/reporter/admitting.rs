@@ -6,139 +6,161 @@ use std::{
     time::Instant,
 };
 
-use super::sight::{Beholder, Facts, Policy};
+use super::sight::{MembershipPolicy, ObservationBuilder, ObservationInputs};
 use crate::{
     admission::{
-        Admission, Agent, Answer as Asked, Ask, Beside, Change, Hold, Life, Listed, Look, Named, Newcomer,
-        Outlook, Safeguards, Then, Wait,
+        Admission, Agent, AgentLiveness, AgentServerState, Change, ClusterMemberEntry, ClusterObservation,
+        Hold, JoiningServer, MembershipWaitReason, NamedMember, OperatorRequest, PlannedStep, PolicyOutcome,
+        RequestEvaluation as Asked, Safeguards,
     },
-    bootstrap::{Admittance, ClusterId, Held, ServerId, Voter, VoterName},
-    council::{Granted, Verb, Verdict},
+    bootstrap::{AdmissionDelay, AdmissionStatus, ClusterId, ServerId, Voter, VoterName},
+    council::{ChangeOperation, ChangeResult, ChangeResultKind},
     membership::Membership,
     node::{EndpointName, NodeId},
-    servers::{Answer, Kind, MemberChange, SeenWait},
+    servers::{Kind, MemberChange, ServerPollResult, WaitingServerStatus},
     snapshot::Snapshot,
 };
 
 /// The admission policy, with the state that it keeps between observations.
 #[derive(Debug)]
-pub(super) struct Admitting {
+pub(super) struct ChangeDecider {
     admission: Admission,
-    beholder: Beholder,
-    pub(super) policy: Policy,
+    observer: ObservationBuilder,
+    pub(super) policy: MembershipPolicy,
 }
 
 /// A resolved membership change request, or the response to send if it cannot be resolved.
-type Understood = Result<Ask, Granted>;
+type ResolvedChangeRequest = Result<OperatorRequest, ChangeResult>;
 
-impl Admitting {
-    pub(super) fn new(policy: Policy) -> Self {
-        Self { admission: Admission::default(), beholder: Beholder::default(), policy }
+impl ChangeDecider {
+    pub(super) fn new(policy: MembershipPolicy) -> Self {
+        Self { admission: Admission::default(), observer: ObservationBuilder::default(), policy }
     }
 
     /// Returns the node ids of the agents that belong to the cluster's members.
-    pub(super) fn beside(&mut self, kind: Kind, answer: &Answer, snapshot: &Snapshot) -> BTreeSet<NodeId> {
-        self.beholder.beside(kind, answer, snapshot)
+    pub(super) fn member_agents(
+        &mut self,
+        kind: Kind,
+        answer: &ServerPollResult,
+        snapshot: &Snapshot,
+    ) -> BTreeSet<NodeId> {
+        self.observer.member_agents(kind, answer, snapshot)
     }
 
-    pub(super) fn look(&self, facts: &Facts<'_>) -> Look {
-        self.beholder.look(facts)
+    pub(super) fn observe(&self, inputs: &ObservationInputs<'_>) -> ClusterObservation {
+        self.observer.build(inputs)
     }
 
     /// Returns the other failed voters that may be removed together with `change`.
-    pub(super) fn gone_beside(&self, change: &Change, look: &Look, now: Instant) -> BTreeSet<ServerId> {
-        self.admission.gone_beside(change, look, now)
+    pub(super) fn removable_with(
+        &self,
+        change: &Change,
+        observation: &ClusterObservation,
+        now: Instant,
+    ) -> BTreeSet<ServerId> {
+        self.admission.gone_beside(change, observation, now)
     }
 
-    pub(super) fn judge(
+    pub(super) fn reconcile(
         &mut self,
-        look: &Look,
+        observation: &ClusterObservation,
         safeguards: &Safeguards,
         now: Instant,
-    ) -> (Outlook, BTreeMap<NodeId, Hold>) {
-        self.admission.reconcile(look, safeguards, now)
+    ) -> (PolicyOutcome, BTreeMap<NodeId, Hold>) {
+        self.admission.reconcile(observation, safeguards, now)
     }
 
     /// Evaluates an operator's membership change request. Returns the change to make now, if any, and the response.
-    pub(super) fn weigh(
+    pub(super) fn evaluate_request(
         &mut self,
-        (verb, node): (Verb, &str),
-        look: &Look,
+        (operation, node): (ChangeOperation, &str),
+        observation: &ClusterObservation,
         safeguards: &Safeguards,
         now: Instant,
-    ) -> (Option<Change>, Granted) {
-        let granted = |verdict, text: String| (None, Granted { verdict, text, newcomer: None });
-        let ask = match understood(verb, node, look) {
+    ) -> (Option<Change>, ChangeResult) {
+        let granted = |verdict, text: String| (None, ChangeResult { verdict, text, newcomer: None });
+        let ask = match resolve_request(operation, node, observation) {
             Ok(ask) => ask,
             Err(refused) => return (None, refused),
         };
-        let answer = match self.admission.request(&ask, look, safeguards, now) {
+        let answer = match self.admission.request(&ask, observation, safeguards, now) {
             Ok(answer) => answer,
             // Replication finishes without an operator, so the command waits for it.
-            Err(hold @ Hold::ReplicationPending(_)) => return granted(Verdict::Waits, hold.to_string()),
-            Err(hold) => return granted(Verdict::Refused, hold.to_string()),
+            Err(hold @ Hold::ReplicationPending(_)) => {
+                return granted(ChangeResultKind::Waits, hold.to_string());
+            }
+            Err(hold) => return granted(ChangeResultKind::Refused, hold.to_string()),
         };
         match answer {
-            Err(refused) => granted(Verdict::Refused, refused.to_string()),
+            Err(refused) => granted(ChangeResultKind::Refused, refused.to_string()),
             Ok(Asked::Done) => {
-                granted(Verdict::Done, "the cluster is already in the requested state".to_owned())
+                granted(ChangeResultKind::Done, "the cluster is already in the requested state".to_owned())
             }
-            Ok(Asked::Waits(wait)) => granted(Verdict::Waits, wait.sentence()),
+            Ok(Asked::Waits(wait)) => granted(ChangeResultKind::Waits, wait.sentence()),
             Ok(Asked::Does(plan)) => {
-                let newcomer = matches!(plan.step.change, Change::Remove(..))
-                    .then(|| newcomer(&plan.then, look))
+                let joiner = matches!(plan.step.change, Change::Remove(..))
+                    .then(|| find_replacement(&plan.then, observation))
                     .flatten()
                     .map(|id| id.to_string());
                 let text = plan.to_string();
-                (Some(plan.step.change), Granted { verdict: Verdict::Plan, text, newcomer })
+                (
+                    Some(plan.step.change),
+                    ChangeResult { verdict: ChangeResultKind::Plan, text, newcomer: joiner },
+                )
             }
         }
     }
 }
 
 /// Returns the agent whose server will replace a removed member, if exactly one live agent matches.
-fn newcomer(then: &[Then], look: &Look) -> Option<NodeId> {
+fn find_replacement(then: &[PlannedStep], observation: &ClusterObservation) -> Option<NodeId> {
     let name = match then.first()? {
-        Then::Starts(name) | Then::Votes(name) | Then::Admitted(name) => name,
-        Then::Swapped { learner, .. } => learner,
+        PlannedStep::Starts(name) | PlannedStep::Votes(name) | PlannedStep::Admitted(name) => name,
+        PlannedStep::Swapped { learner, .. } => learner,
     };
-    let is_meant = |agent: &&Agent| agent.name == *name && agent.life == Life::Alive;
-    let mut named = look.agents.iter().filter(|(_, agent)| is_meant(agent));
+    let is_meant = |agent: &&Agent| agent.name == *name && agent.life == AgentLiveness::Alive;
+    let mut named = observation.agents.iter().filter(|(_, agent)| is_meant(agent));
     named.next().map(|(node, _)| *node).filter(|_| named.next().is_none())
 }
 
 /// Resolves the name or id in an operator's request to an agent or a cluster member.
-fn understood(verb: Verb, node: &str, look: &Look) -> Understood {
-    let refuse = |text: String| Err(Granted { verdict: Verdict::Refused, text, newcomer: None });
+fn resolve_request(
+    operation: ChangeOperation,
+    node: &str,
+    observation: &ClusterObservation,
+) -> ResolvedChangeRequest {
+    let refuse =
+        |text: String| Err(ChangeResult { verdict: ChangeResultKind::Refused, text, newcomer: None });
     let is_named = |(id, agent): &(&NodeId, &Agent)| agent.name == node || id.to_string() == node;
-    let agents: Vec<(&NodeId, &Agent)> = look.agents.iter().filter(is_named).collect();
+    let agents: Vec<(&NodeId, &Agent)> = observation.agents.iter().filter(is_named).collect();
     // If several agents have this name, the live one is meant; the others are its predecessors.
-    let living: Vec<_> = agents.iter().filter(|(_, agent)| agent.life == Life::Alive).collect();
-    let is_of = |member: &Listed| agents.iter().any(|(id, _)| member.node == Some(**id));
-    let is_member = |(id, member): &(&ServerId, &Listed)| {
+    let living: Vec<_> = agents.iter().filter(|(_, agent)| agent.life == AgentLiveness::Alive).collect();
+    let is_of = |member: &ClusterMemberEntry| agents.iter().any(|(id, _)| member.node == Some(**id));
+    let is_member = |(id, member): &(&ServerId, &ClusterMemberEntry)| {
         is_of(member) || member.name == node || id.to_string().ends_with(&format!("/{node}"))
     };
-    let members: Vec<(&ServerId, &Listed)> = look.list.members.iter().filter(is_member).collect();
-    match (verb, members.as_slice(), living.as_slice()) {
-        (Verb::Remove, [(id, _)], _) => Ok(Ask::Remove((*id).clone())),
-        (Verb::Replace, [(id, _)], _) => Ok(Ask::Replace((*id).clone())),
-        (Verb::Remove | Verb::Replace, [_, _, ..], _) => {
+    let members: Vec<(&ServerId, &ClusterMemberEntry)> =
+        observation.list.members.iter().filter(is_member).collect();
+    match (operation, members.as_slice(), living.as_slice()) {
+        (ChangeOperation::Remove, [(id, _)], _) => Ok(OperatorRequest::Remove((*id).clone())),
+        (ChangeOperation::Replace, [(id, _)], _) => Ok(OperatorRequest::Replace((*id).clone())),
+        (ChangeOperation::Remove | ChangeOperation::Replace, [_, _, ..], _) => {
             let all: Vec<String> = members.iter().map(|(id, _)| id.to_string()).collect();
             let all = all.join(", ");
             refuse(format!(
                 "several members are called {node:?}: specify one by the part after the `/` in {all}"
             ))
         }
-        (Verb::Remove, [], _) if !agents.is_empty() => {
+        (ChangeOperation::Remove, [], _) if !agents.is_empty() => {
             let text = format!("{node} is not in the cluster configuration");
-            Err(Granted { verdict: Verdict::Done, text, newcomer: None })
+            Err(ChangeResult { verdict: ChangeResultKind::Done, text, newcomer: None })
         }
         // For a replacement, the old member has already been removed, so only adding remains.
-        (Verb::Add | Verb::Replace, _, [(id, _)]) => Ok(Ask::Add(**id)),
-        (Verb::Add | Verb::Replace, _, [_, _, ..]) => refuse(format!(
+        (ChangeOperation::Add | ChangeOperation::Replace, _, [(id, _)]) => Ok(OperatorRequest::Add(**id)),
+        (ChangeOperation::Add | ChangeOperation::Replace, _, [_, _, ..]) => refuse(format!(
             "several agents are called {node:?}: specify one by its id, which `chronik-agent members` lists"
         )),
-        (Verb::Add, _, []) if !agents.is_empty() => {
+        (ChangeOperation::Add, _, []) if !agents.is_empty() => {
             refuse(format!("agent {node} is not alive: start it first"))
         }
         _ => refuse(format!(
@@ -151,23 +173,23 @@ fn understood(verb: Verb, node: &str, look: &Look) -> Understood {
 /// no address. The voters in `gone` may be removed together with a removed member.
 pub(super) fn member_change(
     change: &Change,
-    look: &Look,
+    observation: &ClusterObservation,
     agents: &Membership,
     gone: &BTreeSet<ServerId>,
 ) -> Option<MemberChange> {
-    let member = |named: &Named| member_name(&named.id);
-    let admit = |newcomer: &Newcomer, votes| {
+    let member = |named: &NamedMember| member_name(&named.id);
+    let admit = |joiner: &JoiningServer, votes| {
         Some(MemberChange::Admit {
-            name: newcomer.name.clone(),
-            address: look.agents.get(&newcomer.node)?.address.clone()?,
-            endpoints: agents.members.get(&newcomer.node)?.endpoints.clone(),
-            number: newcomer.number,
+            name: joiner.name.clone(),
+            address: observation.agents.get(&joiner.node)?.address.clone()?,
+            endpoints: agents.members.get(&joiner.node)?.endpoints.clone(),
+            number: joiner.number,
             votes,
         })
     };
     match change {
-        Change::AdmitLearner(newcomer) => admit(newcomer, false),
-        Change::AdmitVoter(newcomer) => admit(newcomer, true),
+        Change::AdmitLearner(joiner) => admit(joiner, false),
+        Change::AdmitVoter(joiner) => admit(joiner, true),
         Change::Promote(named) => Some(MemberChange::Promote { member: member(named) }),
         Change::Remove(named, _) => {
             Some(MemberChange::Remove { member: member(named), gone: gone.iter().map(member_name).collect() })
@@ -187,33 +209,34 @@ pub(super) fn member_name(id: &ServerId) -> String {
 }
 
 /// Returns the admission status to send to each live agent whose server is not yet a running voter.
-pub(super) fn words(
+pub(super) fn admission_statuses(
     (id, endpoint): (ClusterId, Option<EndpointName>),
-    look: &Look,
-    (outlook, holds): (&Outlook, &BTreeMap<NodeId, Hold>),
+    observation: &ClusterObservation,
+    (outcome, holds): (&PolicyOutcome, &BTreeMap<NodeId, Hold>),
     me: NodeId,
-) -> Vec<(NodeId, Admittance)> {
+) -> Vec<(NodeId, AdmissionStatus)> {
     // List the leader first, because some kinds of server start by following the first member.
-    let (first, others): (Vec<&Listed>, _) =
-        look.list.members.values().partition(|member| member.node == Some(me));
+    let (first, others): (Vec<&ClusterMemberEntry>, _) =
+        observation.list.members.values().partition(|member| member.node == Some(me));
     let members: Vec<Voter> =
         first.into_iter().chain(others).map(|member| voter(member, endpoint.as_ref())).collect();
     let word = |(node, agent): (&NodeId, &Agent)| {
-        let listed = look.list.members.values().find(|member| member.node == Some(*node));
-        let hold = holds.get(node).map(|hold| held_for(&hold.problem(), hold.remedy()));
-        let wait = hold.or_else(|| outlook.waits.get(node).map(held));
+        let listed = observation.list.members.values().find(|member| member.node == Some(*node));
+        let hold = holds.get(node).map(|hold| wait_reason_from_error(&hold.problem(), hold.remedy()));
+        let wait = hold.or_else(|| outcome.waits.get(node).map(to_wire_reason));
         // A member that has run before but now has no data has lost state that the others rely on.
-        let has_begun = agent.server == Beside::Begun;
+        let has_begun = agent.server == AgentServerState::Begun;
         let is_listed = listed.is_some_and(|it| has_begun || it.has_run != Some(true));
         let runs = listed.is_some_and(|it| it.is_voter && it.has_run != Some(false));
-        let is_told = *node != me && agent.life == Life::Alive && !runs && (is_listed || wait.is_some());
+        let is_told =
+            *node != me && agent.life == AgentLiveness::Alive && !runs && (is_listed || wait.is_some());
         let members = if is_listed { members.clone() } else { Vec::new() };
-        is_told.then_some((*node, Admittance { cluster_id: id, is_listed, wait, members }))
+        is_told.then_some((*node, AdmissionStatus { cluster_id: id, is_listed, wait, members }))
     };
-    look.agents.iter().filter_map(word).collect()
+    observation.agents.iter().filter_map(word).collect()
 }
 
-fn voter(member: &Listed, endpoint: Option<&EndpointName>) -> Voter {
+fn voter(member: &ClusterMemberEntry, endpoint: Option<&EndpointName>) -> Voter {
     let address = endpoint.cloned().zip(member.address.clone());
     Voter {
         id: member.node,
@@ -225,39 +248,39 @@ fn voter(member: &Listed, endpoint: Option<&EndpointName>) -> Voter {
 
 /// Builds a reason to wait that quotes a server's error. The text is cut to what agents accept: 512 bytes without
 /// control characters.
-pub(super) fn held_for(problem: &str, remedy: String) -> Held {
+pub(super) fn wait_reason_from_error(problem: &str, remedy: String) -> AdmissionDelay {
     let mut problem = problem.replace(char::is_control, " ");
     problem.truncate(problem.floor_char_boundary(512));
-    Held::Other(problem, remedy)
+    AdmissionDelay::Other(problem, remedy)
 }
 
 /// Converts a reason to wait into the form that is sent to the waiting agent.
-fn held(wait: &Wait) -> Held {
-    if let Wait::VoterToReplace { voter, .. } = wait {
-        Held::VoterToReplace(voter.name.clone())
-    } else if let Wait::VoterDown { voter } = wait {
-        Held::VoterDown(voter.name.clone())
-    } else if let Wait::EnoughVoters { voters, most } = wait {
-        Held::EnoughVoters(*voters as u64, *most as u64)
-    } else if *wait == Wait::RemovedVoter {
-        Held::Removed
+fn to_wire_reason(wait: &MembershipWaitReason) -> AdmissionDelay {
+    if let MembershipWaitReason::VoterToReplace { voter, .. } = wait {
+        AdmissionDelay::VoterToReplace(voter.name.clone())
+    } else if let MembershipWaitReason::VoterDown { voter } = wait {
+        AdmissionDelay::VoterDown(voter.name.clone())
+    } else if let MembershipWaitReason::EnoughVoters { voters, most: max } = wait {
+        AdmissionDelay::EnoughVoters(*voters as u64, *max as u64)
+    } else if *wait == MembershipWaitReason::RemovedVoter {
+        AdmissionDelay::Removed
     } else {
         let wait = wait.clone().without_times();
-        Held::Other(wait.sentence(), wait.remedy())
+        AdmissionDelay::Other(wait.sentence(), wait.remedy())
     }
 }
 
 /// Returns the waiting servers and their reasons, for publication in snapshots.
-pub(super) fn waiting(
-    look: &Look,
-    waits: &BTreeMap<NodeId, Wait>,
+pub(super) fn waiting_servers(
+    observation: &ClusterObservation,
+    waits: &BTreeMap<NodeId, MembershipWaitReason>,
     holds: &BTreeMap<NodeId, Hold>,
-) -> Vec<SeenWait> {
+) -> Vec<WaitingServerStatus> {
     let waits = waits.iter().map(|(id, wait)| (*id, wait.code(), wait.clone().without_times().to_string()));
     let holds = holds.iter().map(|(id, hold)| (*id, hold.code(), hold.to_string()));
     let named = |(id, code, message)| {
-        let name = look.agents.get(&id).map(|agent| agent.name.clone()).unwrap_or_default();
-        SeenWait { id, name, code, message }
+        let name = observation.agents.get(&id).map(|agent| agent.name.clone()).unwrap_or_default();
+        WaitingServerStatus { id, name, code, message }
     };
     waits.chain(holds).map(named).collect()
 }

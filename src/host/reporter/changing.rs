@@ -4,91 +4,106 @@
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use super::{
-    admitting::{self, Admitting, member_change, member_name},
+    admitting::{self, ChangeDecider, member_change, member_name},
     list,
-    newcomers::Newcomers,
-    refusals::Refusals,
+    newcomers::PendingJoins,
+    refusals::RefusalTracker,
     replication::ReplicationMonitor,
-    sight::{Facts, Policy},
-    wishes::Wished,
+    sight::{MembershipPolicy, ObservationInputs},
+    wishes::QueuedChangeRequest,
 };
 use crate::{
-    admission::{Change, Kind as Ability, Listed, Look, Safeguards, Seen},
-    bootstrap::{Admittance, Cluster, EstablishedReport, ServerId, VoterRef, VoterReport},
-    choice::Choice as _,
-    council::{Account, Granted, Verdict},
-    handle::{CouncilCommand, Handle, NotDone, Stopped},
+    admission::{
+        Change, ClusterMemberEntry, ClusterObservation, ObservedHealth, ReconfigCapabilities as Ability,
+        Safeguards,
+    },
+    bootstrap::{AdmissionStatus, Cluster, EstablishedReport, ServerId, VoterRef, VoterReport},
+    choice::StringEnum as _,
+    council::{AgentStatusReport, ChangeResult, ChangeResultKind},
+    handle::{Handle, HandleError, MembershipRpcCommand, Stopped},
     node::{EndpointName, Endpoints, NodeId},
-    servers::{Answer, AskError, Driver, Fault, Kind, MemberHealth, SeenMember, SeenWait},
+    servers::{
+        Driver, Fault, Kind, MemberHealth, PolledMemberStatus, ServerPollResult, ServerRequestError,
+        WaitingServerStatus,
+    },
     snapshot::Snapshot,
 };
 
 /// The cluster's members and waiting servers, for publication in snapshots.
 #[derive(Debug, Default)]
-pub(super) struct Members {
-    pub(super) listed: Vec<SeenMember>,
-    pub(super) waits: Vec<SeenWait>,
+pub(super) struct ReconcileStatus {
+    pub(super) listed: Vec<PolledMemberStatus>,
+    pub(super) waits: Vec<WaitingServerStatus>,
     pub(super) unknown: BTreeMap<String, String>,
     pub(super) replication_pending: Option<String>,
 }
 
 /// The inputs of one membership decision.
-struct Observation<'a> {
-    answer: &'a Answer,
-    look: Look,
+struct ReconcileInputs<'a> {
+    response: &'a ServerPollResult,
+    cluster: ClusterObservation,
     safeguards: Safeguards,
 }
 
 /// The part of the reporter task that changes the cluster's membership.
 #[derive(Debug)]
-pub(super) struct Changing {
+pub(super) struct ChangeApplier {
     driver: Arc<dyn Driver>,
     /// The local server's endpoints, as announced by this agent.
-    own: Endpoints,
+    own_endpoints: Endpoints,
     handle: Handle,
-    admitting: Admitting,
-    refusals: Refusals,
+    decider: ChangeDecider,
+    refusals: RefusalTracker,
     replication: ReplicationMonitor,
-    newcomers: Newcomers,
+    pending_joins: PendingJoins,
     /// True while a membership change is in progress, which shortens the polling interval.
-    pub(super) is_under_way: bool,
+    pub(super) is_in_progress: bool,
 }
 
-impl Changing {
-    pub(super) fn new(driver: Arc<dyn Driver>, own: Endpoints, policy: Policy, handle: Handle) -> Self {
+impl ChangeApplier {
+    pub(super) fn new(
+        driver: Arc<dyn Driver>,
+        own: Endpoints,
+        policy: MembershipPolicy,
+        handle: Handle,
+    ) -> Self {
         Self {
             driver,
-            own,
+            own_endpoints: own,
             handle,
-            admitting: Admitting::new(policy),
-            refusals: Refusals::default(),
+            decider: ChangeDecider::new(policy),
+            refusals: RefusalTracker::default(),
             replication: ReplicationMonitor::default(),
-            newcomers: Newcomers::default(),
-            is_under_way: false,
+            pending_joins: PendingJoins::default(),
+            is_in_progress: false,
         }
     }
 
     /// Describes a change that the server keeps refusing, or a failure to restore replicas.
-    pub(super) fn trouble(&self) -> Option<String> {
-        self.refusals.trouble(now()).or_else(|| self.replication.trouble())
+    pub(super) fn problem(&self) -> Option<String> {
+        self.refusals.problem(now()).or_else(|| self.replication.problem())
     }
 
     /// Evaluates the membership in the server's latest status. If the local server is the leader, makes at most one
     /// change, or notifies waiting servers of why they must wait.
-    pub(super) async fn admit(&mut self, answer: &Answer, cluster: &Cluster) -> Result<Members, Stopped> {
+    pub(super) async fn reconcile(
+        &mut self,
+        answer: &ServerPollResult,
+        cluster: &Cluster,
+    ) -> Result<ReconcileStatus, Stopped> {
         let Some(ability) = self.driver.ability() else {
-            self.is_under_way = false;
-            return Ok(Members::default());
+            self.is_in_progress = false;
+            return Ok(ReconcileStatus::default());
         };
         let leads = answer.leader.as_ref() == Some(&answer.identity.member);
         let observed = self.observe(ability, answer, cluster, leads).await?;
-        let Observation { look, safeguards, .. } = &observed;
-        let (outlook, holds) = self.admitting.judge(look, safeguards, now());
+        let ReconcileInputs { cluster: observation, safeguards, .. } = &observed;
+        let (outcome, holds) = self.decider.reconcile(observation, safeguards, now());
         let comes_or_goes =
-            outlook.step.is_some() || look.list.members.values().any(|member| !member.is_voter);
-        self.is_under_way = comes_or_goes || !outlook.waits.is_empty();
-        let mut members = Members {
-            listed: seen(&look.list.members),
+            outcome.step.is_some() || observation.list.members.values().any(|member| !member.is_voter);
+        self.is_in_progress = comes_or_goes || !outcome.waits.is_empty();
+        let mut members = ReconcileStatus {
+            listed: member_statuses(&observation.list.members),
             waits: Vec::new(),
             unknown: safeguards.unknown.iter().map(|(id, error)| (member_name(id), error.clone())).collect(),
             replication_pending: safeguards.replication_pending.clone(),
@@ -97,20 +112,25 @@ impl Changing {
             self.refusals.clear();
             return Ok(members);
         }
-        members.waits = admitting::waiting(look, &outlook.waits, &holds);
-        if let Some(step) = &outlook.step {
-            if self.make(&step.change, &observed).await.is_ok() {
-                self.tell_newcomer(&step.change, answer, cluster, look).await?;
+        members.waits = admitting::waiting_servers(observation, &outcome.waits, &holds);
+        if let Some(step) = &outcome.step {
+            if self.apply_and_record(&step.change, &observed).await.is_ok() {
+                self.report_new_voter(&step.change, answer, cluster, observation).await?;
             }
-            let Some(trouble) = self.refusals.trouble(now()) else { return Ok(members) };
+            let Some(problem) = self.refusals.problem(now()) else { return Ok(members) };
             // A refusal that persists is retried at the idle interval.
-            self.is_under_way = false;
-            self.tell_refused(&step.change, trouble, cluster).await?;
+            self.is_in_progress = false;
+            self.notify_refusal(&step.change, problem, cluster).await?;
         }
         let me = self.handle.snapshot().about.id;
-        let words = admitting::words((cluster.id, self.peer_endpoint(answer)), look, (&outlook, &holds), me);
+        let words = admitting::admission_statuses(
+            (cluster.id, self.peer_endpoint(answer)),
+            observation,
+            (&outcome, &holds),
+            me,
+        );
         if !words.is_empty() {
-            self.handle.council(CouncilCommand::Tell(words)).await?;
+            self.handle.council(MembershipRpcCommand::Tell(words)).await?;
         }
         self.replication.restore(&*self.driver, answer).await;
         Ok(members)
@@ -120,15 +140,15 @@ impl Changing {
     async fn observe<'a>(
         &mut self,
         ability: Ability,
-        reported: &'a Answer,
+        reported: &'a ServerPollResult,
         cluster: &Cluster,
         leads: bool,
-    ) -> Result<Observation<'a>, Stopped> {
+    ) -> Result<ReconcileInputs<'a>, Stopped> {
         let kind = self.driver.kind();
         let mut safeguards = Safeguards::default();
         safeguards.replication_pending = self.replication.check(&*self.driver, reported, now()).await;
-        let answer = &self.newcomers.complete(reported);
-        let about = self.admitting.beside(kind, answer, &self.handle.snapshot());
+        let answer = &self.pending_joins.merge_into(reported);
+        let about = self.decider.member_agents(kind, answer, &self.handle.snapshot());
         let mut health = self.driver.probe(answer).await;
         health.up.insert(answer.identity.member.clone());
         let are_all_up = answer.members.iter().all(|it| health.up.contains(&it.member));
@@ -141,22 +161,26 @@ impl Changing {
                 .unknown
                 .extend(answer.member_id(kind, member).zip(health.unknown.remove(&member.member)));
         }
-        let facts = Facts {
+        let inputs = ObservationInputs {
             kind,
-            ability,
-            answer,
+            capabilities: ability,
+            response: answer,
             up: &health.up,
-            accounts: &accounts,
+            reports: &accounts,
             snapshot: &snapshot,
             cluster,
-            own: &self.own,
-            policy: self.admitting.policy,
+            own_endpoints: &self.own_endpoints,
+            policy: self.decider.policy,
         };
-        Ok(Observation { answer: reported, look: self.admitting.look(&facts), safeguards })
+        Ok(ReconcileInputs { response: reported, cluster: self.decider.observe(&inputs), safeguards })
     }
 
     /// Makes a change. A failed change is not retried: the next observation decides again.
-    async fn make(&mut self, change: &Change, observed: &Observation<'_>) -> Result<(), AskError> {
+    async fn apply_and_record(
+        &mut self,
+        change: &Change,
+        observed: &ReconcileInputs<'_>,
+    ) -> Result<(), ServerRequestError> {
         let server = self.driver.kind().word();
         let Err(error) = self.apply(change, observed).await else {
             tracing::info!(server, "{change}: done");
@@ -165,9 +189,9 @@ impl Changing {
         };
         tracing::debug!(server, %error, "{change}: refused");
         let all_voters_up =
-            observed.look.list.members.values().all(|it| !it.is_voter || it.seen != Seen::Down);
+            observed.cluster.list.members.values().all(|it| !it.is_voter || it.seen != ObservedHealth::Down);
         self.refusals.record(change, &error, all_voters_up, now());
-        if let Some(transfer) = self.driver.clear_stuck_leader(observed.answer, &error)
+        if let Some(transfer) = self.driver.clear_stuck_leader(observed.response, &error)
             && self.refusals.take_transfer(now())
         {
             match transfer.await {
@@ -182,68 +206,77 @@ impl Changing {
         Err(error)
     }
 
-    async fn apply(&mut self, change: &Change, observed: &Observation<'_>) -> Result<(), AskError> {
-        let Observation { look, safeguards, .. } = observed;
-        let gone = self.admitting.gone_beside(change, &safeguards.assume_up(look), now());
+    async fn apply(
+        &mut self,
+        change: &Change,
+        observed: &ReconcileInputs<'_>,
+    ) -> Result<(), ServerRequestError> {
+        let ReconcileInputs { cluster: observation, safeguards, .. } = observed;
+        let gone = self.decider.removable_with(change, &safeguards.assume_up(observation), now());
         let agents = &self.handle.snapshot().membership;
-        let Some(member_change) = member_change(change, look, agents, &gone) else {
+        let Some(member_change) = member_change(change, observation, agents, &gone) else {
             let problem = "its agent announces no peer address: start it with --endpoint".to_owned();
-            return Err(AskError {
+            return Err(ServerRequestError {
                 place: self.driver.place(),
                 path: String::new(),
                 fault: Fault::Refused(problem),
             });
         };
-        let is_here =
-            self.driver.kind().facts().takes_place_itself && self.newcomers.take(change, &member_change);
-        if is_here { Ok(()) } else { self.driver.change(&member_change, look.list.version).await }
+        let is_here = self.driver.kind().facts().takes_place_itself
+            && self.pending_joins.record_change(change, &member_change);
+        if is_here { Ok(()) } else { self.driver.change(&member_change, observation.list.version).await }
     }
 
     /// Reports a newly added voter and its member number immediately, if the server's configuration has no index. Such
     /// a configuration may list only numbers, and no other agent would know which node has the new one.
-    async fn tell_newcomer(
+    async fn report_new_voter(
         &self,
         change: &Change,
-        answer: &Answer,
+        answer: &ServerPollResult,
         cluster: &Cluster,
-        look: &Look,
+        observation: &ClusterObservation,
     ) -> Result<(), Stopped> {
-        let (Change::AdmitVoter(newcomer), None) = (change, answer.index) else { return Ok(()) };
-        let Some(number) = newcomer.number else { return Ok(()) };
+        let (Change::AdmitVoter(joiner), None) = (change, answer.index) else { return Ok(()) };
+        let Some(number) = joiner.number else { return Ok(()) };
         let voter = |id, number| VoterReport { voter: VoterRef::Id(id), number };
-        let listed = look.list.members.values().filter(|member| member.is_voter);
+        let listed = observation.list.members.values().filter(|member| member.is_voter);
         let listed = listed.filter_map(|member| Some(voter(member.node?, member.number)));
         let report = EstablishedReport {
             cluster_id: cluster.id,
             config_index: None,
-            voters: listed.chain([voter(newcomer.node, Some(number))]).collect(),
+            voters: listed.chain([voter(joiner.node, Some(number))]).collect(),
             highest_number: Some(number),
             adopt: false,
         };
         match self.handle.establish(report).await {
-            Err(NotDone::Stopped(stopped)) => Err(stopped),
+            Err(HandleError::Stopped(stopped)) => Err(stopped),
             // The next poll repeats this report and surfaces any rejection.
-            Ok(()) | Err(NotDone::Unwritten(_) | NotDone::Refused(_)) => Ok(()),
+            Ok(()) | Err(HandleError::Unwritten(_) | HandleError::Refused(_)) => Ok(()),
         }
     }
 
     /// Notifies a joining server's agent of why the leader refuses to add it.
-    async fn tell_refused(&self, change: &Change, trouble: String, cluster: &Cluster) -> Result<(), Stopped> {
-        let (Change::AdmitLearner(newcomer) | Change::AdmitVoter(newcomer)) = change else { return Ok(()) };
+    async fn notify_refusal(
+        &self,
+        change: &Change,
+        problem: String,
+        cluster: &Cluster,
+    ) -> Result<(), Stopped> {
+        let (Change::AdmitLearner(joiner) | Change::AdmitVoter(joiner)) = change else { return Ok(()) };
         let remedy = "fix that on the leader's host".to_owned();
-        let wait = Some(admitting::held_for(&trouble, remedy));
-        let word = Admittance { cluster_id: cluster.id, is_listed: false, wait, members: Vec::new() };
-        self.handle.council(CouncilCommand::Tell(vec![(newcomer.node, word)])).await
+        let wait = Some(admitting::wait_reason_from_error(&problem, remedy));
+        let word = AdmissionStatus { cluster_id: cluster.id, is_listed: false, wait, members: Vec::new() };
+        self.handle.council(MembershipRpcCommand::Tell(vec![(joiner.node, word)])).await
     }
 
     /// Handles an operator's membership change request using a fresh observation, and executes the first step of the
     /// plan if requested.
-    pub(super) async fn grant(
+    pub(super) async fn handle_change_request(
         &mut self,
-        wished: Wished,
-        ready: Result<(Answer, Cluster), Granted>,
+        wished: QueuedChangeRequest,
+        ready: Result<(ServerPollResult, Cluster), ChangeResult>,
     ) -> Result<(), Stopped> {
-        let refused = Granted::of(Verdict::Refused);
+        let refused = ChangeResult::of(ChangeResultKind::Refused);
         let ability = self.driver.ability().ok_or_else(|| {
             let kind = self.driver.kind().word();
             refused(format!(
@@ -255,28 +288,37 @@ impl Changing {
             Ok((ability, (answer, cluster))) => {
                 self.replication.invalidate();
                 let observed = self.observe(ability, &answer, &cluster, true).await?;
-                let Observation { look, safeguards, .. } = &observed;
-                let wish = (wished.verb, wished.node.as_str());
-                match self.admitting.weigh(wish, look, safeguards, now()) {
-                    (Some(change), granted) if wished.does => match self.make(&change, &observed).await {
-                        Ok(()) => {
-                            self.tell_newcomer(&change, &answer, &cluster, look).await?;
-                            Granted { verdict: Verdict::Made, text: format!("{change}: done"), ..granted }
+                let ReconcileInputs { cluster: observation, safeguards, .. } = &observed;
+                let request = (wished.operation, wished.node.as_str());
+                match self.decider.evaluate_request(request, observation, safeguards, now()) {
+                    (Some(change), granted) if wished.execute => {
+                        match self.apply_and_record(&change, &observed).await {
+                            Ok(()) => {
+                                self.report_new_voter(&change, &answer, &cluster, observation).await?;
+                                ChangeResult {
+                                    verdict: ChangeResultKind::Made,
+                                    text: format!("{change}: done"),
+                                    ..granted
+                                }
+                            }
+                            Err(error) => refused(format!("{change}: {error}; retry in a moment")),
                         }
-                        Err(error) => refused(format!("{change}: {error}; retry in a moment")),
-                    },
+                    }
                     (_, granted) => granted,
                 }
             }
         };
-        self.is_under_way = true;
-        wished.answering.send(granted, &self.handle).await
+        self.is_in_progress = true;
+        wished.requester.respond(granted, &self.handle).await
     }
 
     /// Returns the name of the endpoint under which servers announce their peer address.
-    fn peer_endpoint(&self, answer: &Answer) -> Option<EndpointName> {
+    fn peer_endpoint(&self, answer: &ServerPollResult) -> Option<EndpointName> {
         let me = answer.members.iter().find(|member| member.member == answer.identity.member);
-        let mine = self.own.iter().find(|(_, address)| me.is_some_and(|me| me.addresses.contains(address)));
+        let mine = self
+            .own_endpoints
+            .iter()
+            .find(|(_, address)| me.is_some_and(|me| me.addresses.contains(address)));
         let usual = || self.driver.kind().facts().endpoints.first()?.names.first()?.parse().ok();
         mine.map(|(name, _)| name.clone()).or_else(usual)
     }
@@ -285,9 +327,9 @@ impl Changing {
 /// Marks a member as up if the driver could not check it and the member's own agent reports that its server responds.
 fn consult_agents(
     kind: Kind,
-    answer: &Answer,
+    answer: &ServerPollResult,
     snapshot: &Snapshot,
-    accounts: &BTreeMap<NodeId, Account>,
+    reports: &BTreeMap<NodeId, AgentStatusReport>,
     health: &mut MemberHealth,
 ) {
     for member in &answer.members {
@@ -299,9 +341,9 @@ fn consult_agents(
             continue;
         };
         // An agent reports an applied index only while its server responds, and sooner than gossip would.
-        let responds = accounts.get(&agent.id).and_then(|account| account.applied).map(|_| true);
+        let responds = reports.get(&agent.id).and_then(|report| report.applied).map(|_| true);
         match responds.or(agent.founding.server_up) {
-            Some(true) if is_delegated || accounts.contains_key(&agent.id) => {
+            Some(true) if is_delegated || reports.contains_key(&agent.id) => {
                 health.up.insert(member.member.clone());
             }
             None if is_delegated => {
@@ -313,14 +355,14 @@ fn consult_agents(
     }
 }
 
-fn seen(members: &BTreeMap<ServerId, Listed>) -> Vec<SeenMember> {
-    let member = |(id, listed): (&ServerId, &Listed)| SeenMember {
+fn member_statuses(members: &BTreeMap<ServerId, ClusterMemberEntry>) -> Vec<PolledMemberStatus> {
+    let member = |(id, listed): (&ServerId, &ClusterMemberEntry)| PolledMemberStatus {
         member: member_name(id),
         name: listed.name.clone(),
         id: listed.node,
         address: listed.address.clone(),
         votes: listed.is_voter,
-        up: listed.seen != Seen::Down,
+        up: listed.seen != ObservedHealth::Down,
     };
     members.iter().map(member).collect()
 }

@@ -3,47 +3,47 @@
 use std::time::{Duration, Instant};
 
 /// Minimum interval between warnings.
-const EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The state for deduplicating and rate-limiting warnings about the local server.
 #[derive(Debug)]
-pub(super) struct Complaint {
+pub(super) struct ServerErrorLog {
     server: String,
     /// The last logged problem, until it is resolved.
-    said: Option<String>,
-    at: Option<Instant>,
+    last_problem: Option<String>,
+    last_logged: Option<Instant>,
 }
 
-impl Complaint {
+impl ServerErrorLog {
     pub(super) fn new(server: String) -> Self {
-        Self { server, said: None, at: None }
+        Self { server, last_problem: None, last_logged: None }
     }
 
     /// Logs a warning, unless it repeats the last one or another was logged recently. If `is_news` is false, the
     /// problem is expected and is logged at debug level instead.
-    pub(super) fn make(&mut self, trouble: &str, is_news: bool, now: Instant) {
+    pub(super) fn record(&mut self, problem: &str, is_news: bool, now: Instant) {
         if !is_news {
-            tracing::debug!(server = %self.server, "{trouble}");
-        } else if self.is_due(trouble, now) {
-            tracing::warn!(server = %self.server, "{trouble}");
+            tracing::debug!(server = %self.server, "{problem}");
+        } else if self.is_due(problem, now) {
+            tracing::warn!(server = %self.server, "{problem}");
         }
     }
 
-    /// Returns true if `trouble` should be logged now, and if so records it as logged.
-    fn is_due(&mut self, trouble: &str, now: Instant) -> bool {
-        let is_said = self.said.as_deref() == Some(trouble);
-        let is_soon = self.at.is_some_and(|at| now < at + EVERY);
+    /// Returns true if `problem` should be logged now, and if so records it as logged.
+    fn is_due(&mut self, problem: &str, now: Instant) -> bool {
+        let is_said = self.last_problem.as_deref() == Some(problem);
+        let is_soon = self.last_logged.is_some_and(|at| now < at + LOG_INTERVAL);
         if is_said || is_soon {
             return false;
         }
-        (self.said, self.at) = (Some(trouble.to_owned()), Some(now));
+        (self.last_problem, self.last_logged) = (Some(problem.to_owned()), Some(now));
         true
     }
 
     /// Logs that the server has recovered, if a problem was logged earlier.
-    pub(super) fn end(&mut self, now: Instant) {
-        if self.said.take().is_some() {
-            self.at = Some(now);
+    pub(super) fn record_recovery(&mut self, now: Instant) {
+        if self.last_problem.take().is_some() {
+            self.last_logged = Some(now);
             tracing::info!(server = %self.server, "the server is healthy again");
         }
     }
@@ -54,16 +54,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trouble_is_said_once_and_no_two_within_a_minute() {
+    fn warnings_are_deduplicated_and_limited_to_one_per_minute() {
         #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
         let now = Instant::now();
-        let mut complaint = Complaint::new("etcd".to_owned());
+        let mut complaint = ServerErrorLog::new("etcd".to_owned());
         assert!(complaint.is_due("a", now));
-        assert!(!complaint.is_due("a", now + 2 * EVERY), "it lasts");
-        assert!(complaint.is_due("b", now + 2 * EVERY));
-        assert!(!complaint.is_due("a", now + 2 * EVERY), "just another one");
-        complaint.end(now + 3 * EVERY);
-        assert!(!complaint.is_due("b", now + 3 * EVERY), "it comes and goes");
-        assert!(complaint.is_due("b", now + 4 * EVERY));
+        assert!(!complaint.is_due("a", now + 2 * LOG_INTERVAL), "it lasts");
+        assert!(complaint.is_due("b", now + 2 * LOG_INTERVAL));
+        assert!(!complaint.is_due("a", now + 2 * LOG_INTERVAL), "just another one");
+        complaint.record_recovery(now + 3 * LOG_INTERVAL);
+        assert!(!complaint.is_due("b", now + 3 * LOG_INTERVAL), "it comes and goes");
+        assert!(complaint.is_due("b", now + 4 * LOG_INTERVAL));
     }
 }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::{
-    council::State,
+    council::ReportedServerState,
     handle::{Handle, Stopped},
     snapshot::LostVoters,
 };
@@ -20,13 +20,13 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn check(handle: &Handle) -> Result<(), Stopped> {
     let mut candidates = LostVoters::candidates(&handle.snapshot());
     if !candidates.is_empty() {
-        let accounts = handle.survey_ways(candidates.clone()).await?;
+        let reports = handle.survey_ways(candidates.clone()).await?;
         let previous = handle.data_loss.borrow().clone();
-        candidates.retain(|id| match accounts.get(id).map(|account| account.server) {
-            Some(State::Lost) => true,
-            Some(State::Waiting | State::Begun) => false,
+        candidates.retain(|id| match reports.get(id).map(|report| report.server) {
+            Some(ReportedServerState::Lost) => true,
+            Some(ReportedServerState::Waiting | ReportedServerState::Begun) => false,
             // The agent reports the loss only while a launcher is waiting, but the data stays lost.
-            Some(State::Unknown) | None => previous.confirmed.contains(id),
+            Some(ReportedServerState::Unknown) | None => previous.confirmed.contains(id),
         });
     }
     handle.data_loss.send_replace(LostVoters { confirmed: candidates });

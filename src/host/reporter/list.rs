@@ -4,65 +4,69 @@ use crate::{
     bootstrap::{Cluster, EstablishedReport, Voter, VoterRef, VoterReport},
     membership::Member,
     node::{EndpointName, NodeId},
-    servers::{Answer, Kind, ServerMember},
+    servers::{Kind, ServerMember, ServerPollResult},
     snapshot::Snapshot,
 };
 
 /// The voters in the cluster configuration that the local server reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct List {
+pub(super) struct VoterMap {
     kind: Kind,
     voters: Vec<VoterReport>,
     /// The highest member number, including non-voting members.
-    highest_number: Option<u16>,
+    highest_ordinal: Option<u16>,
 }
 
-impl List {
+impl VoterMap {
     /// Extracts the voters from the server's status. The list is empty if any voter has neither a known agent nor an
     /// address, because omitting it would understate the quorum.
-    pub(super) fn of(kind: Kind, answer: &Answer, snapshot: &Snapshot) -> Self {
+    pub(super) fn from_response(kind: Kind, answer: &ServerPollResult, snapshot: &Snapshot) -> Self {
         let voters = answer.members.iter().filter(|member| member.votes);
         let report = |member: &ServerMember| {
-            let voter = reference(kind, answer, member, snapshot)?;
+            let voter = voter_ref(kind, answer, member, snapshot)?;
             Some(VoterReport { voter, number: member.number })
         };
         let voters: Option<_> = voters.map(report).collect();
         Self {
             kind,
             voters: voters.unwrap_or_default(),
-            highest_number: answer.members.iter().filter_map(|member| member.number).max(),
+            highest_ordinal: answer.members.iter().filter_map(|member| member.number).max(),
         }
     }
 
     /// Returns a report of this voter list, or `None` if the list is not known to be committed, for example without a
     /// leader. If the configuration has no index, only the leader's copy is known to be current, so a follower's copy
     /// is reported only while the leader's agent has no authority to report.
-    pub(super) fn report(
+    pub(super) fn committed_report(
         &self,
         cluster: &Cluster,
-        answer: &Answer,
+        answer: &ServerPollResult,
         snapshot: &Snapshot,
     ) -> Option<EstablishedReport> {
         let leader = answer.leader.as_ref()?;
         let counts = self.agent(leader, answer, snapshot).is_some_and(|agent| cluster.has_say(agent.id));
         let is_committed = *leader == answer.identity.member || answer.index.is_some() || !counts;
-        is_committed.then(|| self.told(cluster, answer)).flatten()
+        is_committed.then(|| self.to_report(cluster, answer)).flatten()
     }
 
     /// Converts this voter list to a report, whether or not it is committed. Returns `None` if any voter is
     /// unidentified.
-    pub(super) fn told(&self, cluster: &Cluster, answer: &Answer) -> Option<EstablishedReport> {
+    pub(super) fn to_report(
+        &self,
+        cluster: &Cluster,
+        answer: &ServerPollResult,
+    ) -> Option<EstablishedReport> {
         (!self.voters.is_empty()).then(|| EstablishedReport {
             cluster_id: cluster.id,
             config_index: answer.index,
             voters: self.voters.clone(),
-            highest_number: self.highest_number,
+            highest_number: self.highest_ordinal,
             adopt: false,
         })
     }
 
     /// Returns true if this list matches the accepted voters of `cluster`.
-    pub(super) fn is_of(&self, cluster: &Cluster) -> bool {
+    pub(super) fn matches_cluster(&self, cluster: &Cluster) -> bool {
         let is_it = |report: &VoterReport, voter: &Voter| {
             let is_named = match &report.voter {
                 VoterRef::Id(id) => voter.id == Some(*id),
@@ -81,7 +85,7 @@ impl List {
     pub(super) fn agent<'a>(
         &self,
         member: &str,
-        answer: &Answer,
+        answer: &ServerPollResult,
         snapshot: &'a Snapshot,
     ) -> Option<&'a Member> {
         let member = answer.members.iter().find(|listed| listed.member == member)?;
@@ -96,7 +100,7 @@ impl List {
 /// 3. for a member known only by its id, the only agent in the accepted voter list that matches no other member.
 pub(super) fn agent<'a>(
     kind: Kind,
-    answer: &Answer,
+    answer: &ServerPollResult,
     member: &ServerMember,
     snapshot: &'a Snapshot,
 ) -> Option<&'a Member> {
@@ -122,15 +126,15 @@ pub(super) fn agent<'a>(
 
 fn known_agent<'a>(
     kind: Kind,
-    answer: &Answer,
+    answer: &ServerPollResult,
     member: &ServerMember,
     snapshot: &'a Snapshot,
 ) -> Option<&'a Member> {
     let members = &snapshot.membership.members;
-    if let Some(holder) = holder(kind, answer, member, snapshot).and_then(|id| members.get(&id)) {
+    if let Some(holder) = agent_by_data(kind, answer, member, snapshot).and_then(|id| members.get(&id)) {
         return Some(holder);
     }
-    if let Some(id) = numbered(member, snapshot) {
+    if let Some(id) = agent_by_ordinal(member, snapshot) {
         return members.get(&id);
     }
     // An agent that announces a member's address may be a new agent on the same host. Its server has no data and must
@@ -150,19 +154,24 @@ fn known_agent<'a>(
 }
 
 /// Returns the agent that reported having this member's data.
-fn holder(kind: Kind, answer: &Answer, member: &ServerMember, snapshot: &Snapshot) -> Option<NodeId> {
+fn agent_by_data(
+    kind: Kind,
+    answer: &ServerPollResult,
+    member: &ServerMember,
+    snapshot: &Snapshot,
+) -> Option<NodeId> {
     answer.member_id(kind, member).and_then(|id| snapshot.founding.holders.get(&id)).copied()
 }
 
 /// Returns the agent that the accepted voter list records at this member's address. That agent may no longer exist.
-pub(super) fn listed(member: &ServerMember, snapshot: &Snapshot) -> Option<NodeId> {
+pub(super) fn agent_by_recorded_address(member: &ServerMember, snapshot: &Snapshot) -> Option<NodeId> {
     let voters = snapshot.founding.cluster.iter().flat_map(|cluster| &cluster.voters);
     let is_it = |voter: &&Voter| voter.endpoints.values().any(|address| member.addresses.contains(address));
     voters.filter(is_it).find_map(|voter| voter.id)
 }
 
 /// Returns the agent whose server was assigned this member's number. Numbers are never reused.
-pub(super) fn numbered(member: &ServerMember, snapshot: &Snapshot) -> Option<NodeId> {
+pub(super) fn agent_by_ordinal(member: &ServerMember, snapshot: &Snapshot) -> Option<NodeId> {
     voter(member.number?, snapshot)?.id
 }
 
@@ -171,7 +180,7 @@ fn voter(number: u16, snapshot: &Snapshot) -> Option<&Voter> {
 }
 
 /// Fills in the addresses of members that the server lists only by number, using their agents' announced endpoints.
-pub(super) fn with_addresses(kind: Kind, answer: Answer, snapshot: &Snapshot) -> Answer {
+pub(super) fn with_addresses(kind: Kind, answer: ServerPollResult, snapshot: &Snapshot) -> ServerPollResult {
     let address = |number: u16| {
         let voter = voter(number, snapshot)?;
         let agent = voter.id.and_then(|id| snapshot.membership.members.get(&id));
@@ -184,15 +193,20 @@ pub(super) fn with_addresses(kind: Kind, answer: Answer, snapshot: &Snapshot) ->
         }
         _ => member,
     };
-    Answer { members: answer.members.into_iter().map(member).collect(), ..answer }
+    ServerPollResult { members: answer.members.into_iter().map(member).collect(), ..answer }
 }
 
-fn reference(kind: Kind, answer: &Answer, member: &ServerMember, snapshot: &Snapshot) -> Option<VoterRef> {
-    let held = holder(kind, answer, member, snapshot).or_else(|| numbered(member, snapshot));
+fn voter_ref(
+    kind: Kind,
+    answer: &ServerPollResult,
+    member: &ServerMember,
+    snapshot: &Snapshot,
+) -> Option<VoterRef> {
+    let held = agent_by_data(kind, answer, member, snapshot).or_else(|| agent_by_ordinal(member, snapshot));
     if let Some(id) = held.or_else(|| Some(agent(kind, answer, member, snapshot)?.id)) {
         return Some(VoterRef::Id(id));
     }
-    if let Some(id) = listed(member, snapshot) {
+    if let Some(id) = agent_by_recorded_address(member, snapshot) {
         return Some(VoterRef::Id(id));
     }
     // No known agent announces this member, so identify it by its address.

@@ -3,25 +3,25 @@
 
 use crate::{
     admission::Change,
-    servers::{Answer, MemberChange, ServerMember},
+    servers::{MemberChange, ServerMember, ServerPollResult},
 };
 
 /// The servers that have been admitted but do not yet appear in the cluster configuration.
 #[derive(Debug, Default)]
-pub(super) struct Newcomers(Vec<ServerMember>);
+pub(super) struct PendingJoins(Vec<ServerMember>);
 
-impl Newcomers {
+impl PendingJoins {
     /// Records an admission, or the removal of a pending join. Returns true if that completes the change, so that no
     /// request to the server is needed.
-    pub(super) fn take(&mut self, change: &Change, made: &MemberChange) -> bool {
+    pub(super) fn record_change(&mut self, change: &Change, made: &MemberChange) -> bool {
         match (change, made) {
             (
-                Change::AdmitVoter(newcomer) | Change::AdmitLearner(newcomer),
+                Change::AdmitVoter(joiner) | Change::AdmitLearner(joiner),
                 MemberChange::Admit { name, address, number, votes, .. },
             ) => {
                 self.0.push(ServerMember {
                     // The server has no member id until it starts, so use its agent's id.
-                    member: newcomer.node.to_string(),
+                    member: joiner.node.to_string(),
                     name: name.clone(),
                     addresses: vec![address.clone()],
                     votes: *votes,
@@ -33,7 +33,7 @@ impl Newcomers {
             }
             (_, MemberChange::Remove { member, .. }) => {
                 let before = self.0.len();
-                self.0.retain(|newcomer| newcomer.member != *member);
+                self.0.retain(|joiner| joiner.member != *member);
                 self.0.len() < before
             }
             _ => false,
@@ -41,11 +41,10 @@ impl Newcomers {
     }
 
     /// Returns the server's status with the pending joins added as members, and forgets those that have completed.
-    pub(super) fn complete(&mut self, answer: &Answer) -> Answer {
-        let is_there = |newcomer: &ServerMember| {
-            answer.members.iter().any(|member| member.addresses == newcomer.addresses)
-        };
-        self.0.retain(|newcomer| !is_there(newcomer));
+    pub(super) fn merge_into(&mut self, answer: &ServerPollResult) -> ServerPollResult {
+        let is_there =
+            |joiner: &ServerMember| answer.members.iter().any(|member| member.addresses == joiner.addresses);
+        self.0.retain(|joiner| !is_there(joiner));
         let mut answer = answer.clone();
         answer.members.extend(self.0.iter().cloned());
         answer

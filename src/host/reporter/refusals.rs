@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::{
     admission::Change,
-    servers::{AskError, Fault},
+    servers::{Fault, ServerRequestError},
 };
 
 /// Consecutive refusals after which a change counts as stuck. Attempts are half a second apart, and etcd routinely refuses
@@ -17,16 +17,22 @@ const TRANSFER_INTERVAL: Duration = Duration::from_secs(120);
 
 /// The current run of refusals.
 #[derive(Debug, Default)]
-pub(super) struct Refusals {
-    last: Option<(Change, AskError, Instant)>,
+pub(super) struct RefusalTracker {
+    last: Option<(Change, ServerRequestError, Instant)>,
     count: u32,
     /// Consecutive refusals during which every voter was up.
     count_while_healthy: u32,
     transferred: Option<Instant>,
 }
 
-impl Refusals {
-    pub(super) fn record(&mut self, change: &Change, error: &AskError, all_voters_up: bool, now: Instant) {
+impl RefusalTracker {
+    pub(super) fn record(
+        &mut self,
+        change: &Change,
+        error: &ServerRequestError,
+        all_voters_up: bool,
+        now: Instant,
+    ) {
         if self.current(now).is_none_or(|(last, ..)| last != change) {
             self.clear();
         }
@@ -40,7 +46,7 @@ impl Refusals {
     }
 
     /// Describes the refusal if it persists or needs an operator.
-    pub(super) fn trouble(&self, now: Instant) -> Option<String> {
+    pub(super) fn problem(&self, now: Instant) -> Option<String> {
         let (change, error, _) = self.current(now)?;
         let persists = matches!(error.fault, Fault::Secret(_)) || self.count >= STUCK_AFTER;
         persists.then(|| format!("the leader cannot {change}: {error}"))
@@ -56,7 +62,7 @@ impl Refusals {
         is_due
     }
 
-    fn current(&self, now: Instant) -> Option<&(Change, AskError, Instant)> {
+    fn current(&self, now: Instant) -> Option<&(Change, ServerRequestError, Instant)> {
         self.last.as_ref().filter(|(.., at)| now < *at + FORGET_AFTER)
     }
 }
@@ -64,16 +70,17 @@ impl Refusals {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admission::Named;
+    use crate::admission::NamedMember;
 
     #[test]
-    fn leadership_moves_only_for_a_healthy_cluster_and_at_a_limited_rate() {
+    fn leadership_transfer_needs_healthy_cluster_and_is_rate_limited() {
         #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
         let now = Instant::now();
-        let change = Change::Promote(Named { id: "d".to_owned().try_into().unwrap(), name: "d".to_owned() });
+        let change =
+            Change::Promote(NamedMember { id: "d".to_owned().try_into().unwrap(), name: "d".to_owned() });
         let fault = Fault::Refused("unhealthy cluster".to_owned());
-        let error = AskError { place: String::new(), path: String::new(), fault };
-        let mut refusals = Refusals::default();
+        let error = ServerRequestError { place: String::new(), path: String::new(), fault };
+        let mut refusals = RefusalTracker::default();
         let mut refuse = |times, all_up, at| {
             (0..times).for_each(|_| refusals.record(&change, &error, all_up, at));
             refusals.take_transfer(at)
@@ -84,7 +91,7 @@ mod tests {
         assert!(!refuse(STUCK_AFTER, true, now));
         let later = now + TRANSFER_INTERVAL;
         assert!(refuse(STUCK_AFTER, true, later));
-        assert!(refusals.trouble(later).unwrap().contains("unhealthy cluster"));
-        assert_eq!(refusals.trouble(later + FORGET_AFTER), None);
+        assert!(refusals.problem(later).unwrap().contains("unhealthy cluster"));
+        assert_eq!(refusals.problem(later + FORGET_AFTER), None);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::servers::{Answer, Driver, Replication, ServerMember};
+use crate::servers::{Driver, Replication, ServerMember, ServerPollResult};
 
 /// Interval between checks while replication is complete and the members are unchanged. A check may list every stream or queue.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
@@ -26,7 +26,7 @@ impl ReplicationMonitor {
     pub(super) async fn check(
         &mut self,
         driver: &dyn Driver,
-        answer: &Answer,
+        answer: &ServerPollResult,
         now: Instant,
     ) -> Option<String> {
         let is_recent = self
@@ -46,7 +46,7 @@ impl ReplicationMonitor {
     }
 
     /// Asks the driver to restore replicas if any are pending. Only the leader's agent calls this.
-    pub(super) async fn restore(&mut self, driver: &dyn Driver, answer: &Answer) {
+    pub(super) async fn restore(&mut self, driver: &dyn Driver, answer: &ServerPollResult) {
         if self.pending.is_some() {
             let error = driver.restore_replicas(answer).await.err();
             self.restore_error = error.map(|error| format!("cannot restore the replicas: {error}"));
@@ -54,7 +54,7 @@ impl ReplicationMonitor {
     }
 
     /// Returns the error of the latest attempt to restore replicas.
-    pub(super) fn trouble(&self) -> Option<String> {
+    pub(super) fn problem(&self) -> Option<String> {
         self.restore_error.clone()
     }
 }

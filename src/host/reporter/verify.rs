@@ -2,10 +2,10 @@
 
 use super::list;
 use crate::{
-    choice::Choice as _,
+    choice::StringEnum as _,
     membership::Member,
     node::Endpoints,
-    servers::{Answer, Belonging, Driver, LocalServerState, ServerMember},
+    servers::{ClusterMatch, Driver, LocalServerState, ServerMember, ServerPollResult},
     snapshot::Snapshot,
 };
 
@@ -16,8 +16,8 @@ const WRONG_CLUSTER_FIX: &str = "stop it, move its data directory aside and star
 pub(super) struct Verifier<'a> {
     pub(super) driver: &'a dyn Driver,
     /// The server addresses that this agent announces.
-    pub(super) own: &'a Endpoints,
-    pub(super) answer: &'a Answer,
+    pub(super) own_endpoints: &'a Endpoints,
+    pub(super) response: &'a ServerPollResult,
     pub(super) snapshot: &'a Snapshot,
 }
 
@@ -31,29 +31,29 @@ impl Verifier<'_> {
     pub(super) fn cluster_mismatch(&self) -> Option<String> {
         let (kind, place) = (self.driver.kind().word(), self.driver.place());
         let expected = self.snapshot.founding.cluster.as_ref()?.id;
-        match self.belonging() {
-            Belonging::Same(_) => None,
-            Belonging::Open => Some(format!(
+        match self.cluster_match() {
+            ClusterMatch::Same(_) => None,
+            ClusterMatch::Open => Some(format!(
                 "cannot verify that {kind} at {place} is in cluster {expected}; start it with `chronik-agent exec`, or report \
                  it with `chronik-agent bootstrap complete`"
             )),
-            Belonging::Other(_) => Some(format!(
+            ClusterMatch::Other(_) => Some(format!(
                 "{kind} at {place} is in the wrong cluster: it reports cluster {}, but should be in {expected}; \
                  {WRONG_CLUSTER_FIX}",
-                self.answer.identity.group
+                self.response.identity.group
             )),
         }
     }
 
-    fn belonging(&self) -> Belonging {
-        let Snapshot { about, founding, .. } = self.snapshot;
-        Belonging::of(self.driver, &about.cluster, &self.answer.identity, founding.cluster.as_ref())
+    fn cluster_match(&self) -> ClusterMatch {
+        let Snapshot { about, founding: bootstrap, .. } = self.snapshot;
+        ClusterMatch::of(self.driver, &about.cluster, &self.response.identity, bootstrap.cluster.as_ref())
     }
 
     /// Detects split brain for servers that have no cluster id: the server has a leader, yet a majority of the voters are
     /// running and missing from its member list. No single membership change has that result.
     fn separate_cluster(&self) -> Option<String> {
-        let Self { driver, answer, snapshot, .. } = *self;
+        let Self { driver, response: answer, snapshot, .. } = *self;
         let cluster = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.established)?;
         if !answer.identity.group.is_empty() || answer.leader.is_none() {
             return None;
@@ -82,7 +82,7 @@ impl Verifier<'_> {
     /// Returns the state and the problem if the responding server is not the local one. A server is local if this agent
     /// announces its peer address or has reported its data before.
     fn not_local(&self) -> Option<(LocalServerState, String)> {
-        let Self { answer, snapshot, .. } = *self;
+        let Self { response: answer, snapshot, .. } = *self;
         let (kind, url) = (self.driver.kind(), self.driver.place());
         let about = &snapshot.about;
         let holder =
@@ -90,7 +90,7 @@ impl Verifier<'_> {
         let me = answer.members.iter().find(|member| member.member == answer.identity.member);
         let addresses = me.map(|me| me.addresses.as_slice()).unwrap_or_default();
         let is_announced = |announced: &String| addresses.contains(announced);
-        let is_mine = self.own.values().any(is_announced);
+        let is_mine = self.own_endpoints.values().any(is_announced);
         if is_mine || holder == Some(about.id) {
             return None;
         }
@@ -98,7 +98,7 @@ impl Verifier<'_> {
         let other = others
             .into_iter()
             .find(|other| holder == Some(other.id) || other.endpoints.values().any(is_announced));
-        if other.is_none() && matches!(self.belonging(), Belonging::Other(_)) {
+        if other.is_none() && matches!(self.cluster_match(), ClusterMatch::Other(_)) {
             return Some((LocalServerState::WrongCluster, self.cluster_mismatch()?));
         }
         let problem = match other {

@@ -3,43 +3,45 @@
 use tokio::sync::oneshot;
 
 use crate::{
-    council::{Granted, Outcome, Verb, Wish},
-    handle::{CouncilCommand, Handle, Stopped},
+    council::{ChangeOperation, ChangeRequest, ChangeResponse, ChangeResult},
+    handle::{Handle, MembershipRpcCommand, Stopped},
     node::NodeId,
 };
 
 /// A membership change request for the reporter task to handle.
 #[derive(Debug)]
-pub(crate) struct Wished {
+pub(crate) struct QueuedChangeRequest {
     /// The operation: add, remove or replace.
-    pub(crate) verb: Verb,
+    pub(crate) operation: ChangeOperation,
     /// The agent or member to change, by id or name.
     pub(crate) node: String,
     /// True to execute the first step of the plan; false to only return the plan.
-    pub(crate) does: bool,
+    pub(crate) execute: bool,
     /// The destination of the response.
-    pub(crate) answering: Answering,
+    pub(crate) requester: ChangeRequester,
 }
 
 /// The destination of the response to a membership change request.
 #[derive(Debug)]
-pub(crate) enum Answering {
+pub(crate) enum ChangeRequester {
     /// A client of this agent's own API.
-    Here(oneshot::Sender<Outcome>),
+    Local(oneshot::Sender<ChangeResponse>),
     /// The node that forwarded the request, with the original request.
-    There(NodeId, Wish),
+    Remote(NodeId, ChangeRequest),
 }
 
-impl Answering {
+impl ChangeRequester {
     /// Sends the response to the requester.
-    pub(super) async fn send(self, granted: Granted, handle: &Handle) -> Result<(), Stopped> {
+    pub(super) async fn respond(self, granted: ChangeResult, handle: &Handle) -> Result<(), Stopped> {
         match self {
-            Self::Here(reply) => {
+            Self::Local(reply) => {
                 // The client may have gone.
-                reply.send(Outcome::here(granted)).ok();
+                reply.send(ChangeResponse::here(granted)).ok();
                 Ok(())
             }
-            Self::There(to, wish) => handle.council(CouncilCommand::Grant { to, wish, granted }).await,
+            Self::Remote(to, request) => {
+                handle.council(MembershipRpcCommand::Grant { to, wish: request, granted }).await
+            }
         }
     }
 }

@@ -3,18 +3,18 @@
 use serde_json::Value;
 
 /// Returns true if a legacy record holds no vote and no cluster, so that the node can safely start with a new identity.
-pub(super) fn is_blank(json: &[u8]) -> bool {
+pub(super) fn is_empty_record(json: &[u8]) -> bool {
     let Ok(record) = serde_json::from_slice::<Value>(json) else { return false };
     let Some(Value::Object(founding)) = record.get("founding") else { return false };
     let is_named = |name: &str| ["node_id", "cluster_name"].contains(&name);
-    founding.iter().all(|(name, value)| is_named(name) || is_nothing(value))
+    founding.iter().all(|(name, value)| is_named(name) || is_empty_value(value))
 }
 
-fn is_nothing(value: &Value) -> bool {
+fn is_empty_value(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Array(entries) => entries.is_empty(),
-        Value::Object(entries) => entries.values().all(is_nothing),
+        Value::Object(entries) => entries.values().all(is_empty_value),
         Value::Bool(_) | Value::Number(_) | Value::String(_) => false,
     }
 }
@@ -25,22 +25,22 @@ mod tests {
 
     const ID: &str = "0191b3a0-0000-7000-8000-000000000001";
 
-    fn is_blank_with(founding: &str) -> bool {
-        is_blank(format!(r#"{{"epoch":7,"founding":{{"node_id":"{ID}",{founding}}}}}"#).as_bytes())
+    fn is_empty_with(founding: &str) -> bool {
+        is_empty_record(format!(r#"{{"epoch":7,"founding":{{"node_id":"{ID}",{founding}}}}}"#).as_bytes())
     }
 
     #[test]
-    fn a_former_record_is_blank_if_it_holds_no_vote_and_no_cluster() {
+    fn legacy_record_is_empty_without_vote_or_cluster() {
         let first = r#""promised":null,"accepted":null,"cluster":null,"rival":null,"claim":null"#;
         let second = r#""cluster_name":"chronik","promised":null,"accepted":null,"notes":null,"shelved":{},
             "knowledge":{"foundings":{},"reports":{},"retired":[],"words":{}}"#;
-        assert!(is_blank_with(first) && is_blank_with(second));
+        assert!(is_empty_with(first) && is_empty_with(second));
         let voted = format!(r#""promised":{{"round":3,"node":"{ID}"}}"#);
         let told = second.replace(r#""reports":{}"#, r#""reports":{"a":{"number":1}}"#);
         let shelf = second.replace(r#""shelved":{}"#, r#""shelved":{"other":{"promised":{"round":1}}}"#);
         for founding in [&voted, &told, &shelf] {
-            assert!(!is_blank_with(founding), "{founding}");
+            assert!(!is_empty_with(founding), "{founding}");
         }
-        assert!(!is_blank(b"{}") && !is_blank(b"no JSON"));
+        assert!(!is_empty_record(b"{}") && !is_empty_record(b"no JSON"));
     }
 }

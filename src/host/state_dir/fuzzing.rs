@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::record::{FORMAT, Unsealed, checksum, seal, unseal};
+use super::record::{DecodedRecordFile, FORMAT, checksum, decode_record, encode_record};
 use crate::bootstrap::NodeRecord;
 
 /// Checks that any record which parses also survives a round trip through serialisation.
@@ -19,7 +19,7 @@ pub(crate) fn record(data: &[u8]) {
 }
 
 fn read<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(file: &[u8]) {
-    if let Ok(Unsealed::Present(record)) = unseal::<T>(file) {
-        assert_eq!(unseal(&seal(&record)), Ok(Unsealed::Present(record)));
+    if let Ok(DecodedRecordFile::Current(record)) = decode_record::<T>(file) {
+        assert_eq!(decode_record(&encode_record(&record)), Ok(DecodedRecordFile::Current(record)));
     }
 }

@@ -8,14 +8,14 @@ use super::record::checksum;
 
 /// The fingerprint of a directory's location: its machine and inode.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Home {
+pub(super) struct DirFingerprint {
     /// A hash of `/etc/machine-id`, which is confidential; `None` if the machine has no id.
     machine: Option<String>,
     /// The directory's inode number.
     directory: u64,
 }
 
-impl Home {
+impl DirFingerprint {
     /// Returns the location fingerprint of a local directory.
     pub(super) fn of(dir: &Path) -> io::Result<Self> {
         let machine = fs::read("/etc/machine-id").ok().filter(|id| !id.trim_ascii().is_empty());
@@ -26,16 +26,16 @@ impl Home {
 
 /// The current and the recorded location of a state directory.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct DirLocations {
     /// The location recorded in the directory, if readable.
-    pub(super) noted: Option<Home>,
+    pub(super) recorded: Option<DirFingerprint>,
     /// The current location, or the error from determining it.
-    pub(super) here: io::Result<Home>,
+    pub(super) current: io::Result<DirFingerprint>,
 }
 
-impl Place {
+impl DirLocations {
     /// Returns true if the directory is known to be a copy, or to come from another machine.
     pub(crate) fn has_moved(&self) -> bool {
-        matches!((&self.noted, &self.here), (Some(noted), Ok(here)) if noted != here)
+        matches!((&self.recorded, &self.current), (Some(noted), Ok(here)) if noted != here)
     }
 }

@@ -5,7 +5,7 @@ use std::fs;
 use super::{
     StateDir, StateError,
     modes::FILE_MODE,
-    record::{RECORD_1, Unsealed, unseal},
+    record::{DecodedRecordFile, RECORD_1, decode_record},
 };
 use crate::{
     bootstrap::{NodeRecord, legacy::LegacyRecord},
@@ -48,7 +48,7 @@ impl StateDir {
     pub(super) fn legacy_record(&self) -> Option<(LegacyRecord, Vec<u8>)> {
         let bytes =
             fs::read(self.file("node")).ok().filter(|bytes| bytes.starts_with(RECORD_1.as_bytes()))?;
-        let Ok(Unsealed::Former(json)) = unseal::<NodeRecord>(&bytes) else { return None };
+        let Ok(DecodedRecordFile::Legacy(json)) = decode_record::<NodeRecord>(&bytes) else { return None };
         Some((serde_json::from_slice(&json).ok()?, bytes))
     }
 }

@@ -19,7 +19,7 @@ pub(super) const FILE_MODE: u32 = 0o600;
 ///
 /// A directory that is open to others and contains unrelated files is rejected instead, because it may be a system
 /// directory. A directory owned by another user is used unchanged, because that is common for container volumes.
-pub(super) fn tighten(dir: &Path) -> Result<(), StateError> {
+pub(super) fn restrict_permissions(dir: &Path) -> Result<(), StateError> {
     let failed = |error| StateError::Io { path: dir.to_owned(), action: "read its permissions", error };
     let found = fs::metadata(dir).map_err(failed)?;
     let mode = found.permissions().mode() & 0o777;
@@ -35,7 +35,7 @@ pub(super) fn tighten(dir: &Path) -> Result<(), StateError> {
     let open = mode & !DIR_MODE & 0o777 != 0;
     for entry in fs::read_dir(dir).map_err(failed)? {
         let entry = entry.map_err(failed)?;
-        if !is_ours(&entry.file_name()) {
+        if !is_expected_entry(&entry.file_name()) {
             if open {
                 let other = entry.file_name().to_string_lossy().into_owned();
                 return Err(StateError::Open { path: dir.to_owned(), mode, other });
@@ -44,7 +44,7 @@ pub(super) fn tighten(dir: &Path) -> Result<(), StateError> {
         }
         let file = fs::symlink_metadata(entry.path()).map_err(failed)?;
         if file.is_file() && file.permissions().mode() & !FILE_MODE & 0o777 != 0 {
-            set(&entry.path(), FILE_MODE)?;
+            set_mode(&entry.path(), FILE_MODE)?;
         }
     }
     if open {
@@ -52,12 +52,12 @@ pub(super) fn tighten(dir: &Path) -> Result<(), StateError> {
             path = %dir.display(), was = format_args!("{mode:04o}"),
             "the state directory was accessible to other users; its permissions have been restricted"
         );
-        set(dir, DIR_MODE)?;
+        set_mode(dir, DIR_MODE)?;
     }
     Ok(())
 }
 
-fn set(path: &Path, mode: u32) -> Result<(), StateError> {
+fn set_mode(path: &Path, mode: u32) -> Result<(), StateError> {
     fs::set_permissions(path, Permissions::from_mode(mode)).map_err(|error: io::Error| StateError::Io {
         path: path.to_owned(),
         action: "restrict its permissions",
@@ -66,7 +66,7 @@ fn set(path: &Path, mode: u32) -> Result<(), StateError> {
 }
 
 /// Returns true for names expected in a state directory: the lock, records, temporary files and `lost+found`.
-fn is_ours(name: &OsStr) -> bool {
+fn is_expected_entry(name: &OsStr) -> bool {
     let record =
         matches!(Path::new(name).extension().and_then(OsStr::to_str), Some("json" | "new" | "chronik-agent"));
     record || name == "lock" || name == "lost+found"

@@ -8,13 +8,13 @@ pub(super) const FORMAT: &str = "chronik-agent keyed record 1 sha256 ";
 /// The header of the format without node keys, which is migrated at startup.
 pub(super) const RECORD_1: &str = "chronik-agent record 1 sha256 ";
 /// The header prefixes of legacy record formats.
-const FORMER: [&str; 2] = [RECORD_1, "chronik-agent record 2 sha256 "];
+const LEGACY_FORMATS: [&str; 2] = [RECORD_1, "chronik-agent record 2 sha256 "];
 
 pub(super) fn checksum(json: &[u8]) -> String {
     Sha256::digest(json).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-pub(super) fn seal<T: Serialize>(record: &T) -> Vec<u8> {
+pub(super) fn encode_record<T: Serialize>(record: &T) -> Vec<u8> {
     let json = serde_json::to_vec_pretty(record).expect("a record has string keys only");
     let mut file = format!("{FORMAT}{}\n", checksum(&json)).into_bytes();
     file.extend(json);
@@ -24,15 +24,15 @@ pub(super) fn seal<T: Serialize>(record: &T) -> Vec<u8> {
 
 /// A record with a verified checksum, in either the current or a legacy format.
 #[derive(Debug, PartialEq)]
-pub(super) enum Unsealed<T> {
+pub(super) enum DecodedRecordFile<T> {
     /// A parsed record in the current format.
-    Present(T),
+    Current(T),
     /// The raw JSON of a record in a legacy format.
-    Former(Vec<u8>),
+    Legacy(Vec<u8>),
 }
 
-pub(super) fn unseal<T: DeserializeOwned>(file: &[u8]) -> Result<Unsealed<T>, String> {
-    let former = FORMER.iter().find_map(|format| file.strip_prefix(format.as_bytes()));
+pub(super) fn decode_record<T: DeserializeOwned>(file: &[u8]) -> Result<DecodedRecordFile<T>, String> {
+    let former = LEGACY_FORMATS.iter().find_map(|format| file.strip_prefix(format.as_bytes()));
     let text = former.or_else(|| file.strip_prefix(FORMAT.as_bytes()));
     let text = text.ok_or("it is not a chronik-agent state file")?;
     let end = text.iter().position(|byte| *byte == b'\n').ok_or("it is truncated")?;
@@ -42,7 +42,7 @@ pub(super) fn unseal<T: DeserializeOwned>(file: &[u8]) -> Result<Unsealed<T>, St
         return Err("its checksum does not match".to_owned());
     }
     if former.is_some() {
-        return Ok(Unsealed::Former(json.to_owned()));
+        return Ok(DecodedRecordFile::Legacy(json.to_owned()));
     }
-    serde_json::from_slice(json).map(Unsealed::Present).map_err(|error| error.to_string())
+    serde_json::from_slice(json).map(DecodedRecordFile::Current).map_err(|error| error.to_string())
 }

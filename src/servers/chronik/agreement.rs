@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 /// One server's view of the cluster: the reply to `/admin/health`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-pub(super) struct View {
+pub(super) struct ChronikMemberView {
     pub(super) node_id: u16,
     pub(super) is_leader: bool,
     /// Empty in single-node mode.
@@ -19,8 +19,8 @@ pub(super) struct View {
 
 /// The result of probing another member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Peer {
-    Up(View),
+pub(super) enum ChronikPeerProbe {
+    Up(ChronikMemberView),
     /// Its host refuses connections, so the process has exited.
     Stopped,
     /// Its host is unreachable, or runs another member now.
@@ -31,12 +31,12 @@ pub(super) enum Peer {
 
 /// The agent's observations of the members. Pass every local reply to `handle_local` and every probe to `handle_peers`.
 #[derive(Debug, Default)]
-pub(super) struct Agreement {
-    local: View,
-    peers: BTreeMap<u16, Peer>,
+pub(super) struct ChronikMemberViews {
+    local: ChronikMemberView,
+    peers: BTreeMap<u16, ChronikPeerProbe>,
     /// The results of the previous probe. Followers apply a change slightly after the leader, so a difference seen in
     /// only one probe is not reported.
-    previous: BTreeMap<u16, Peer>,
+    previous: BTreeMap<u16, ChronikPeerProbe>,
     /// Set while the local server is the leader and its configuration is trusted.
     leadership: Option<Leadership>,
 }
@@ -50,8 +50,8 @@ struct Leadership {
     has_uncommitted_change: bool,
 }
 
-impl Agreement {
-    pub(super) fn handle_local(&mut self, view: View) {
+impl ChronikMemberViews {
+    pub(super) fn handle_local(&mut self, view: ChronikMemberView) {
         // The first reply precedes the first probe, so there is nothing to compare it with yet.
         let is_first = self.local.voters.is_empty();
         if view.voters != self.local.voters {
@@ -69,12 +69,12 @@ impl Agreement {
         }
     }
 
-    pub(super) fn handle_peers(&mut self, peers: BTreeMap<u16, Peer>) {
+    pub(super) fn handle_peers(&mut self, peers: BTreeMap<u16, ChronikPeerProbe>) {
         if let Some(Leadership { seen_up, lost_log, .. }) = &mut self.leadership {
             for (id, peer) in &peers {
-                if matches!(peer, Peer::Up(_)) {
+                if matches!(peer, ChronikPeerProbe::Up(_)) {
                     seen_up.insert(*id);
-                } else if *peer == Peer::Stopped && seen_up.contains(id) {
+                } else if *peer == ChronikPeerProbe::Stopped && seen_up.contains(id) {
                     lost_log.insert(*id);
                 }
             }
@@ -98,18 +98,20 @@ impl Agreement {
     /// Returns the reason why the configuration must not change now. The member that is `leaving` need not agree.
     ///
     /// Raft is safe only while configurations differ by at most one change, so no member may fall two changes behind.
-    pub(super) fn obstacle(&self, leaving: Option<u16>) -> Option<String> {
+    pub(super) fn change_blocker(&self, leaving: Option<u16>) -> Option<String> {
         self.peers.iter().filter(|(id, _)| Some(**id) != leaving).find_map(|(id, peer)| match peer {
-            Peer::Up(view) => self.problem(view),
-            Peer::Unknown(error) => Some(format!("cannot verify the voters of node {id}: {error}")),
+            ChronikPeerProbe::Up(view) => self.problem(view),
+            ChronikPeerProbe::Unknown(error) => {
+                Some(format!("cannot verify the voters of node {id}: {error}"))
+            }
             // It gets the current configuration from its agent when it starts.
-            Peer::Stopped | Peer::Down => None,
+            ChronikPeerProbe::Stopped | ChronikPeerProbe::Down => None,
         })
     }
 
     /// Returns the persistent problems, each with its fix.
-    pub(super) fn troubles(&self) -> Vec<String> {
-        let View { node_id, voters, .. } = &self.local;
+    pub(super) fn problems(&self) -> Vec<String> {
+        let ChronikMemberView { node_id, voters, .. } = &self.local;
         if self.is_disputed_leader() && !self.is_in_majority() {
             return vec![format!(
                 "node {node_id} was elected with voters {voters:?}, which a majority of the running members does not confirm, \
@@ -125,7 +127,7 @@ impl Agreement {
         troubles
     }
 
-    fn problem(&self, peer: &View) -> Option<String> {
+    fn problem(&self, peer: &ChronikMemberView) -> Option<String> {
         let (local, me, id) = (&self.local, self.local.node_id, peer.node_id);
         let differs = peer.voters != local.voters;
         let lost_log = self.leadership.as_ref().is_some_and(|leadership| leadership.lost_log.contains(&id));
@@ -149,8 +151,10 @@ impl Agreement {
         2 * differing <= self.views().count()
     }
 
-    fn views(&self) -> impl Iterator<Item = &View> {
-        self.peers.values().filter_map(|peer| if let Peer::Up(view) = peer { Some(view) } else { None })
+    fn views(&self) -> impl Iterator<Item = &ChronikMemberView> {
+        self.peers
+            .values()
+            .filter_map(|peer| if let ChronikPeerProbe::Up(view) = peer { Some(view) } else { None })
     }
 }
 
@@ -162,8 +166,8 @@ pub(super) fn uncommitted_change(leader: u16) -> String {
     )
 }
 
-fn missed_change(follower: &View, leader: &View) -> String {
-    let View { node_id, voters, .. } = follower;
+fn missed_change(follower: &ChronikMemberView, leader: &ChronikMemberView) -> String {
+    let ChronikMemberView { node_id, voters, .. } = follower;
     format!(
         "node {node_id} missed a membership change: it has voters {voters:?} and the leader has {:?}; \
          restart Chronik on node {node_id}",
@@ -181,21 +185,24 @@ mod tests {
     #[test]
     fn missed_change_blocks_at_once_and_is_reported_when_it_lasts() {
         let mut agreement = node_1(true, FOUR);
-        let peers = BTreeMap::from([up(2, false, FOUR), up(3, false, THREE), (4, Peer::Down)]);
+        let peers = BTreeMap::from([up(2, false, FOUR), up(3, false, THREE), (4, ChronikPeerProbe::Down)]);
         let message = "node 3 missed a membership change: it has voters {1, 2, 3} and the leader has {1, 2, 3, 4}; \
                        restart Chronik on node 3";
         agreement.handle_peers(peers.clone());
-        assert_eq!((agreement.obstacle(None).as_deref(), agreement.troubles()), (Some(message), vec![]));
+        assert_eq!(
+            (agreement.change_blocker(None).as_deref(), agreement.problems()),
+            (Some(message), vec![])
+        );
         agreement.handle_peers(peers);
-        assert_eq!(agreement.troubles(), [message]);
-        assert_eq!(agreement.obstacle(Some(2)).as_deref(), Some(message));
-        assert_eq!(agreement.obstacle(Some(3)), None);
+        assert_eq!(agreement.problems(), [message]);
+        assert_eq!(agreement.change_blocker(Some(2)).as_deref(), Some(message));
+        assert_eq!(agreement.change_blocker(Some(3)), None);
     }
 
     #[test]
     fn new_leader_needs_a_majority_for_its_configuration() {
         for (third, is_disputed) in
-            [(up(3, false, THREE), false), (up(3, false, FOUR), true), ((3, Peer::Stopped), true)]
+            [(up(3, false, THREE), false), (up(3, false, FOUR), true), ((3, ChronikPeerProbe::Stopped), true)]
         {
             let mut agreement = node_1(false, THREE);
             agreement.handle_peers([up(2, false, FOUR), third].into());
@@ -206,9 +213,9 @@ mod tests {
 
     #[test]
     fn leader_is_not_trusted_before_the_first_probe() {
-        let mut agreement = Agreement::default();
+        let mut agreement = ChronikMemberViews::default();
         agreement.handle_local(view(1, true, THREE));
-        assert_eq!((agreement.is_disputed_leader(), agreement.troubles()), (true, vec![]));
+        assert_eq!((agreement.is_disputed_leader(), agreement.problems()), (true, vec![]));
         agreement.handle_peers([up(2, false, THREE)].into());
         agreement.handle_local(view(1, true, THREE));
         assert!(!agreement.is_disputed_leader());
@@ -224,22 +231,22 @@ mod tests {
     }
 
     #[test]
-    fn only_a_restart_under_the_current_leader_blocks_changes() {
-        let running = || Peer::Up(view(2, false, THREE));
+    fn only_restart_under_current_leader_blocks_changes() {
+        let running = || ChronikPeerProbe::Up(view(2, false, THREE));
         for (history, blocks) in [
-            ([running(), Peer::Stopped, running()], true),
-            ([running(), Peer::Down, running()], false),
-            ([Peer::Stopped, Peer::Stopped, running()], false),
-            ([running(), Peer::Stopped, Peer::Stopped], false),
+            ([running(), ChronikPeerProbe::Stopped, running()], true),
+            ([running(), ChronikPeerProbe::Down, running()], false),
+            ([ChronikPeerProbe::Stopped, ChronikPeerProbe::Stopped, running()], false),
+            ([running(), ChronikPeerProbe::Stopped, ChronikPeerProbe::Stopped], false),
         ] {
             let mut agreement = node_1(true, THREE);
             for peer in history {
                 agreement.handle_peers([(2, peer)].into());
             }
-            assert_eq!(agreement.obstacle(None).is_some(), blocks);
+            assert_eq!(agreement.change_blocker(None).is_some(), blocks);
             agreement.handle_local(view(1, false, THREE));
             agreement.handle_local(view(1, true, THREE));
-            assert_eq!(agreement.obstacle(None), None);
+            assert_eq!(agreement.change_blocker(None), None);
         }
     }
 
@@ -250,11 +257,14 @@ mod tests {
                 up(2, true, THREE),
                 "nodes 1 and 2 both claim to be the leader; restart Chronik on both, one at a time",
             ),
-            ((2, Peer::Unknown("status 502".to_owned())), "cannot verify the voters of node 2: status 502"),
+            (
+                (2, ChronikPeerProbe::Unknown("status 502".to_owned())),
+                "cannot verify the voters of node 2: status 502",
+            ),
         ] {
             let mut agreement = node_1(true, THREE);
             agreement.handle_peers([peer].into());
-            assert_eq!(agreement.obstacle(None).as_deref(), Some(message));
+            assert_eq!(agreement.change_blocker(None).as_deref(), Some(message));
         }
     }
 
@@ -263,23 +273,23 @@ mod tests {
         let mut agreement = node_1(true, THREE);
         agreement.handle_uncommitted_change();
         agreement.handle_local(view(1, true, THREE));
-        assert_eq!(agreement.troubles(), [uncommitted_change(1)]);
+        assert_eq!(agreement.problems(), [uncommitted_change(1)]);
         agreement.handle_local(view(1, true, FOUR));
-        assert!(agreement.troubles().is_empty());
+        assert!(agreement.problems().is_empty());
     }
 
-    fn node_1(is_leader: bool, voters: &[u16]) -> Agreement {
-        let mut agreement = Agreement::default();
+    fn node_1(is_leader: bool, voters: &[u16]) -> ChronikMemberViews {
+        let mut agreement = ChronikMemberViews::default();
         agreement.handle_local(view(1, false, voters));
         agreement.handle_local(view(1, is_leader, voters));
         agreement
     }
 
-    fn up(id: u16, is_leader: bool, voters: &[u16]) -> (u16, Peer) {
-        (id, Peer::Up(view(id, is_leader, voters)))
+    fn up(id: u16, is_leader: bool, voters: &[u16]) -> (u16, ChronikPeerProbe) {
+        (id, ChronikPeerProbe::Up(view(id, is_leader, voters)))
     }
 
-    fn view(node_id: u16, is_leader: bool, voters: &[u16]) -> View {
-        View { node_id, is_leader, voters: voters.iter().copied().collect() }
+    fn view(node_id: u16, is_leader: bool, voters: &[u16]) -> ChronikMemberView {
+        ChronikMemberView { node_id, is_leader, voters: voters.iter().copied().collect() }
     }
 }

@@ -7,12 +7,12 @@ use toml::{Table, Value};
 
 use crate::servers::launch::{
     error::ExecError,
-    setting::{Setting, refuse},
-    start::Start,
+    setting::{Setting, config_error},
+    start::ConfigMergeContext,
 };
 
 /// Makes Chronik read the generated file, with the user's configuration file merged into it.
-pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
+pub(super) fn configure(start: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
     let mut merged = parse(start, start.path)?;
     let flag = start.launch.flag(&["c", "config"]);
     let named = flag.clone().or_else(|| start.launch.variable("CHRONIK_CONFIG"));
@@ -28,7 +28,7 @@ pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
         merge(start, &mut merged, file, own)?;
         start.text = merged.to_string();
         if flag.is_some() {
-            start.launch.redirect(&named.value, start.path)?;
+            start.launch.replace_path(&named.value, start.path)?;
         }
     }
     setting(start.path, &merged, "data_dir").map_or(Ok(()), |dir| start.check_data_dir(&dir))?;
@@ -36,18 +36,24 @@ pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
     if let Some((own, ours)) = node_id.zip(setting(start.path, &merged, "node_id")) {
         own.require(&ours.value)?;
     }
-    if let (Some(own), Ok(key)) = (start.launch.variable("CHRONIK_ADMIN_API_KEY"), start.value("api_key")) {
+    if let (Some(own), Ok(key)) = (start.launch.variable("CHRONIK_ADMIN_API_KEY"), start.evaluate("api_key"))
+    {
         own.require_secret(&key)?;
     }
     if let (Some(own), Ok(port)) =
-        (start.launch.variable("CHRONIK_UNIFIED_API_PORT"), start.value("api_port"))
+        (start.launch.variable("CHRONIK_UNIFIED_API_PORT"), start.evaluate("api_port"))
     {
         own.require(&port)?;
     }
     if flag.is_some() { Ok(()) } else { start.pass_file(Some("--config")) }
 }
 
-fn merge(start: &mut Start<'_>, merged: &mut Table, file: &Path, own: Table) -> Result<(), ExecError> {
+fn merge(
+    start: &mut ConfigMergeContext<'_>,
+    merged: &mut Table,
+    file: &Path,
+    own: Table,
+) -> Result<(), ExecError> {
     for (key, value) in own {
         let is_decided = ["enabled", "node_id", "peers", "advertise", "auto_recover"].contains(&key.as_str());
         match (merged.get_mut(&key), value) {
@@ -65,9 +71,12 @@ fn merge(start: &mut Start<'_>, merged: &mut Table, file: &Path, own: Table) -> 
     Ok(())
 }
 
-fn parse(start: &Start<'_>, file: &Path) -> Result<Table, ExecError> {
+fn parse(start: &ConfigMergeContext<'_>, file: &Path) -> Result<Table, ExecError> {
     start.read(file)?.parse().map_err(|error: toml::de::Error| {
-        refuse(format!("{} is not valid TOML ({})", file.display(), error.message()), "correct the file")
+        config_error(
+            format!("{} is not valid TOML ({})", file.display(), error.message()),
+            "correct the file",
+        )
     })
 }
 

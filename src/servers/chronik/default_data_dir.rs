@@ -7,35 +7,35 @@ use std::{
 
 use crate::servers::launch::{data_dir, file::read_previous};
 
-const DEFAULT: &str = "./data";
+const DEFAULT_DATA_DIR: &str = "./data";
 
 /// Chooses the data directory to report to the agent and pass to the template, given the one named on the command line.
 ///
 /// In the first release `--attest` did not change the template's default. A server that was set up that way keeps its
 /// data in `./data`, and must not be restarted on the `--attest` directory, where it would find none.
 pub(super) fn choose(named: Option<PathBuf>, file: &Path, outputs: &[PathBuf]) -> (PathBuf, Option<String>) {
-    let Some(named) = named else { return (DEFAULT.into(), None) };
-    if !uses_default(file) || !keeps_default(&named, outputs) {
+    let Some(named) = named else { return (DEFAULT_DATA_DIR.into(), None) };
+    if !uses_default(file) || !has_data_only_in_default(&named, outputs) {
         return (named, None);
     }
     let (file, named) = (file.display(), named.display());
     let note = format!(
-        "using the data in {DEFAULT}, which {file} names: pass --attest {DEFAULT}, or delete that file to use {named}"
+        "using the data in {DEFAULT_DATA_DIR}, which {file} names: pass --attest {DEFAULT_DATA_DIR}, or delete that file to use {named}"
     );
-    (DEFAULT.into(), Some(note))
+    (DEFAULT_DATA_DIR.into(), Some(note))
 }
 
 /// Returns true if the configuration file from the previous start names the default data directory.
 fn uses_default(file: &Path) -> bool {
     let table = read_previous(file).parse::<toml::Table>().ok();
-    table.is_some_and(|table| table.get("data_dir").and_then(toml::Value::as_str) == Some(DEFAULT))
+    table.is_some_and(|table| table.get("data_dir").and_then(toml::Value::as_str) == Some(DEFAULT_DATA_DIR))
 }
 
 /// Returns true if the default directory has data and `named` has none of its own. If the data was copied to `named`,
 /// that copy is used.
-fn keeps_default(named: &Path, outputs: &[PathBuf]) -> bool {
+fn has_data_only_in_default(named: &Path, outputs: &[PathBuf]) -> bool {
     let has_data = |dir: &Path| data_dir::has_data(dir, outputs).ok();
-    let Ok(default) = fs::canonicalize(DEFAULT) else { return false };
+    let Ok(default) = fs::canonicalize(DEFAULT_DATA_DIR) else { return false };
     let is_unused = match fs::canonicalize(named) {
         Ok(named) => named != default && (default.starts_with(&named) || has_data(&named) == Some(false)),
         Err(error) => error.kind() == io::ErrorKind::NotFound,

@@ -4,7 +4,7 @@ use super::{Chronik, RAFT, config, default_data_dir};
 use crate::servers::{
     client::{http::Client, url::Url},
     descriptor::{AddressSyntax, Descriptor, Properties},
-    kind::{DefaultEndpoint, Facts},
+    kind::{DefaultEndpoint, ServerKindProperties},
     launch::built_in::BuiltInTemplate,
 };
 
@@ -20,7 +20,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
 };
 
 /// Chronik's default ports. It derives the API port from the node id unless one is set, so `exec` sets it.
-const FACTS: Facts = Facts {
+const FACTS: ServerKindProperties = ServerKindProperties {
     endpoints: &[
         RAFT,
         DefaultEndpoint { names: &["kafka"], port: 9092 },

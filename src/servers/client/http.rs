@@ -25,15 +25,15 @@ use super::{
     url::Url,
 };
 use crate::servers::{
-    driver::{AskError, Fault},
+    driver::{Fault, ServerRequestError},
     secret,
 };
 
 /// Maximum size of a response body. A list of a hundred members with long names takes a tenth of this.
-pub(crate) const MOST: usize = 256 << 10;
+pub(crate) const MAX_BODY_BYTES: usize = 256 << 10;
 
 /// Maximum size of the body of an error response.
-const MOST_WORDS: usize = 4 << 10;
+const MAX_ERROR_BODY_BYTES: usize = 4 << 10;
 
 /// The headers and body of a successful response.
 #[derive(Debug)]
@@ -47,13 +47,13 @@ pub(crate) struct Reply {
 pub(crate) struct Client {
     url: Url,
     tls: TlsFiles,
-    shows: Shown,
+    credential: RequestCredential,
 }
 
 /// The credential that the client sends with each request.
 #[derive(Debug, Clone)]
-enum Shown {
-    Nothing,
+enum RequestCredential {
+    Anonymous,
     /// The server's admin credential, sent in the header with this name.
     Secret(&'static str),
     /// An auth token that the server issued after a password login.
@@ -62,32 +62,32 @@ enum Shown {
 
 /// How much of a response body to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Length {
+enum BodyReadMode {
     /// The whole body. A body that exceeds the size limit is an error.
     Whole,
     /// Only the start of the body, up to the size limit.
-    Start,
+    Prefix,
 }
 
 impl Client {
     pub(crate) fn new(url: Url, tls: TlsFiles) -> Self {
-        Self { url, tls, shows: Shown::Nothing }
+        Self { url, tls, credential: RequestCredential::Anonymous }
     }
 
     /// Returns a client that sends the server's admin credential in this header.
     pub(crate) fn with_secret(self, header: &'static str) -> Self {
-        Self { shows: Shown::Secret(header), ..self }
+        Self { credential: RequestCredential::Secret(header), ..self }
     }
 
     /// Returns a client for the same port that sends this auth token.
     pub(crate) fn with_token(&self, token: HeaderValue) -> Self {
-        Self { shows: Shown::Token(token), ..self.clone() }
+        Self { credential: RequestCredential::Token(token), ..self.clone() }
     }
 
     /// Returns a client for another host and port, with the same scheme and certificates. It sends no credential.
-    pub(crate) fn elsewhere(&self, host: Host, port: u16) -> Self {
+    pub(crate) fn for_address(&self, host: Host, port: u16) -> Self {
         let url = Url { host, port, ..self.url.clone() };
-        Self { url, tls: self.tls.clone(), shows: Shown::Nothing }
+        Self { url, tls: self.tls.clone(), credential: RequestCredential::Anonymous }
     }
 
     /// Reads the server's admin credential, if a secret file is configured.
@@ -104,8 +104,8 @@ impl Client {
     }
 
     /// Adds the server's address and the request path to a fault.
-    pub(crate) fn fault(&self, path: &str, fault: Fault) -> AskError {
-        AskError { place: self.url.to_string(), path: path.to_owned(), fault }
+    pub(crate) fn fault(&self, path: &str, fault: Fault) -> ServerRequestError {
+        ServerRequestError { place: self.url.to_string(), path: path.to_owned(), fault }
     }
 
     /// POSTs `body` to `path`, or GETs `path` without one. Takes at most `within`, plus [`tls::diagnose`] if the connection breaks.
@@ -114,24 +114,24 @@ impl Client {
         path: &str,
         body: Option<Bytes>,
         within: Duration,
-    ) -> Result<Reply, AskError> {
-        self.ask_within(path, body, Length::Whole, within).await
+    ) -> Result<Reply, ServerRequestError> {
+        self.send_with_timeout(path, body, BodyReadMode::Whole, within).await
     }
 
     /// GETs `path` and returns only the start of the body. For responses of unbounded length whose useful part comes
     /// first.
-    pub(crate) async fn start_of(&self, path: &str, within: Duration) -> Result<Bytes, AskError> {
-        self.ask_within(path, None, Length::Start, within).await.map(|reply| reply.body)
+    pub(crate) async fn get_prefix(&self, path: &str, within: Duration) -> Result<Bytes, ServerRequestError> {
+        self.send_with_timeout(path, None, BodyReadMode::Prefix, within).await.map(|reply| reply.body)
     }
 
-    async fn ask_within(
+    async fn send_with_timeout(
         &self,
         path: &str,
         body: Option<Bytes>,
-        length: Length,
+        length: BodyReadMode,
         within: Duration,
-    ) -> Result<Reply, AskError> {
-        let asked = tokio::time::timeout(within, self.ask(path, body, length)).await;
+    ) -> Result<Reply, ServerRequestError> {
+        let asked = tokio::time::timeout(within, self.send_request(path, body, length)).await;
         let fault = match asked {
             Ok(Ok(reply)) => return Ok(reply),
             Ok(Err(fault)) => tls::diagnose(&self.url, &self.tls, fault).await,
@@ -140,28 +140,33 @@ impl Client {
         Err(self.fault(path, fault))
     }
 
-    async fn ask(&self, path: &str, body: Option<Bytes>, length: Length) -> Result<Reply, Fault> {
-        let Self { url, tls, shows } = self;
+    async fn send_request(
+        &self,
+        path: &str,
+        body: Option<Bytes>,
+        length: BodyReadMode,
+    ) -> Result<Reply, Fault> {
+        let Self { url, tls, credential: shows } = self;
         let mut request = request(url, path, body);
         let shown = match shows {
-            Shown::Nothing => None,
-            Shown::Secret(header) => match self.secret()? {
-                Some(secret) => Some((HeaderName::from_static(header), hidden(&secret)?)),
+            RequestCredential::Anonymous => None,
+            RequestCredential::Secret(header) => match self.secret()? {
+                Some(secret) => Some((HeaderName::from_static(header), sensitive_header_value(&secret)?)),
                 None => None,
             },
-            Shown::Token(token) => Some((AUTHORIZATION, token.clone())),
+            RequestCredential::Token(token) => Some((AUTHORIZATION, token.clone())),
         };
         request.headers_mut().extend(shown);
         // This also resolves a host name, within the same timeout.
         let stream = TcpStream::connect(url.authority()).await.map_err(|error| unreachable(&error))?;
         let reply = if url.is_secure {
-            exchange(tls::secured(stream, url, tls).await?, request, length).await
+            exchange(tls::connect_tls(stream, url, tls).await?, request, length).await
         } else {
             exchange(stream, request, length).await
         };
         match reply {
             // If the credential is missing, the server's error names the header that it expects.
-            Err(Fault::Refused(words)) if matches!(shows, Shown::Secret(header) if names(&words, header)) => {
+            Err(Fault::Refused(words)) if matches!(shows, RequestCredential::Secret(header) if mentions_header(&words, header)) => {
                 Err(Fault::Secret(words))
             }
             reply => reply,
@@ -170,14 +175,14 @@ impl Client {
 }
 
 /// Builds a header value that is marked as sensitive, so that it is never logged.
-pub(crate) fn hidden(word: &str) -> Result<HeaderValue, Fault> {
+pub(crate) fn sensitive_header_value(word: &str) -> Result<HeaderValue, Fault> {
     let mut value = HeaderValue::from_str(word).map_err(|error| Fault::Secret(error.to_string()))?;
     value.set_sensitive(true);
     Ok(value)
 }
 
 /// Returns true if the text mentions this header's name, ignoring case.
-fn names(words: &str, header: &str) -> bool {
+fn mentions_header(words: &str, header: &str) -> bool {
     words.to_ascii_lowercase().contains(header)
 }
 
@@ -202,7 +207,7 @@ pub(crate) fn unreachable(error: &io::Error) -> Fault {
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     request: Request<Full<Bytes>>,
-    length: Length,
+    length: BodyReadMode,
 ) -> Result<Reply, Fault> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
     // Dropping the set at the end of this function closes the connection.
@@ -217,11 +222,15 @@ async fn exchange(
             return Err(Fault::Redirect(to.unwrap_or_default().chars().take(200).collect()));
         }
         status => {
-            let body = Limited::new(body, MOST_WORDS).collect().await;
+            let body = Limited::new(body, MAX_ERROR_BODY_BYTES).collect().await;
             return Err(refusal(status, &body.map(|body| body.to_bytes()).unwrap_or_default()));
         }
     }
-    let body = if length == Length::Start { start(body).await.map_err(broken)? } else { whole(body).await? };
+    let body = if length == BodyReadMode::Prefix {
+        read_body_prefix(body).await.map_err(broken)?
+    } else {
+        read_whole_body(body).await?
+    };
     Ok(Reply { headers: head.headers, body })
 }
 
@@ -235,18 +244,22 @@ fn broken(error: hyper::Error) -> Fault {
     }
 }
 
-async fn whole(body: Incoming) -> Result<Bytes, Fault> {
-    let body = Limited::new(body, MOST).collect().await.map_err(|error| {
-        if error.is::<LengthLimitError>() { Fault::TooLong(MOST) } else { Fault::Broken(error.to_string()) }
+async fn read_whole_body(body: Incoming) -> Result<Bytes, Fault> {
+    let body = Limited::new(body, MAX_BODY_BYTES).collect().await.map_err(|error| {
+        if error.is::<LengthLimitError>() {
+            Fault::TooLong(MAX_BODY_BYTES)
+        } else {
+            Fault::Broken(error.to_string())
+        }
     })?;
     Ok(body.to_bytes())
 }
 
-async fn start(mut body: Incoming) -> Result<Bytes, hyper::Error> {
+async fn read_body_prefix(mut body: Incoming) -> Result<Bytes, hyper::Error> {
     let mut start = BytesMut::new();
     while let Some(frame) = body.frame().await {
         start.extend(frame?.into_data().ok());
-        if start.len() >= MOST {
+        if start.len() >= MAX_BODY_BYTES {
             break;
         }
     }
@@ -270,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_http_error_keeps_the_servers_text() {
+    fn http_error_includes_server_message() {
         for (body, expected) in [
             (r#"{"error":"not the leader"}"#, Fault::refused("not the leader")),
             (r#"{"code":14,"message":"unhealthy cluster"}"#, Fault::refused("unhealthy cluster")),

@@ -21,37 +21,37 @@ trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// A connection to a server.
-pub(crate) struct Lines {
+pub(crate) struct LineConnection {
     stream: BufReader<Box<dyn Stream>>,
     limit: u64,
     /// Bytes that may still be read.
-    left: u64,
+    remaining: u64,
     /// True between the TLS handshake and the first reply. A TLS 1.3 server rejects a client certificate only after the client has
     /// finished its handshake, and the alert can be lost to a connection reset.
     is_handshake_unconfirmed: bool,
 }
 
-impl Lines {
+impl LineConnection {
     /// Connects without TLS.
     pub(crate) async fn open(url: &Url) -> Result<Self, Fault> {
         let stream = TcpStream::connect(url.authority()).await.map_err(|error| unreachable(&error))?;
         Ok(Self {
             stream: BufReader::new(Box::new(stream)),
             limit: MAX_BYTES,
-            left: MAX_BYTES,
+            remaining: MAX_BYTES,
             is_handshake_unconfirmed: false,
         })
     }
 
     /// Upgrades the connection to TLS, discarding any unread plain text.
-    pub(crate) async fn secured(self, url: &Url, files: &TlsFiles) -> Result<Self, Fault> {
-        let stream = tls::secured(self.stream.into_inner(), url, files).await?;
+    pub(crate) async fn upgrade_to_tls(self, url: &Url, files: &TlsFiles) -> Result<Self, Fault> {
+        let stream = tls::connect_tls(self.stream.into_inner(), url, files).await?;
         Ok(Self { stream: BufReader::new(Box::new(stream)), is_handshake_unconfirmed: true, ..self })
     }
 
     /// Allows `limit` bytes to be read from now on.
     pub(crate) fn reset_limit(&mut self, limit: u64) {
-        (self.limit, self.left) = (limit, limit);
+        (self.limit, self.remaining) = (limit, limit);
     }
 
     pub(crate) async fn send(&mut self, text: &str) -> Result<(), Fault> {
@@ -66,7 +66,7 @@ impl Lines {
     /// Reads one line and strips its terminator.
     pub(crate) async fn line(&mut self) -> Result<String, Fault> {
         let mut line = Vec::new();
-        let read = (&mut self.stream).take(self.left).read_until(b'\n', &mut line).await;
+        let read = (&mut self.stream).take(self.remaining).read_until(b'\n', &mut line).await;
         self.finish_read(read, line.ends_with(b"\n"))?;
         Ok(String::from_utf8_lossy(&line).trim_end().to_owned())
     }
@@ -83,16 +83,16 @@ impl Lines {
     /// Reads exactly `length` bytes.
     pub(crate) async fn bytes(&mut self, length: u64) -> Result<Vec<u8>, Fault> {
         let mut bytes = Vec::new();
-        let read = (&mut self.stream).take(length.min(self.left)).read_to_end(&mut bytes).await;
+        let read = (&mut self.stream).take(length.min(self.remaining)).read_to_end(&mut bytes).await;
         self.finish_read(read, bytes.len() as u64 == length)?;
         Ok(bytes)
     }
 
     /// Reads until the server closes the connection. An empty reply is an error.
-    pub(crate) async fn until_closed(&mut self) -> Result<Vec<u8>, Fault> {
+    pub(crate) async fn read_until_closed(&mut self) -> Result<Vec<u8>, Fault> {
         let mut bytes = Vec::new();
-        let read = (&mut self.stream).take(self.left).read_to_end(&mut bytes).await;
-        self.finish_read(read, (1..self.left).contains(&(bytes.len() as u64)))?;
+        let read = (&mut self.stream).take(self.remaining).read_to_end(&mut bytes).await;
+        self.finish_read(read, (1..self.remaining).contains(&(bytes.len() as u64)))?;
         Ok(bytes)
     }
 
@@ -100,8 +100,8 @@ impl Lines {
     fn finish_read(&mut self, read: io::Result<usize>, is_complete: bool) -> Result<(), Fault> {
         let read = read.map_err(|error| self.fault(&error))?;
         self.is_handshake_unconfirmed &= read == 0;
-        self.left = self.left.saturating_sub(read as u64);
-        match (is_complete, self.left) {
+        self.remaining = self.remaining.saturating_sub(read as u64);
+        match (is_complete, self.remaining) {
             (true, _) => Ok(()),
             (false, 0) => Err(Fault::TooLong(usize::try_from(self.limit).unwrap_or(usize::MAX))),
             (false, _) => Err(self.fault(&io::Error::other("it closed the connection"))),

@@ -31,7 +31,7 @@ pub struct TlsFiles {
 }
 
 /// Performs the TLS handshake. With TLS 1.3, a rejected client certificate only fails the next read or write: see [`diagnose`].
-pub(crate) async fn secured<S: AsyncRead + AsyncWrite + Unpin>(
+pub(crate) async fn connect_tls<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     url: &Url,
     files: &TlsFiles,
@@ -39,7 +39,7 @@ pub(crate) async fn secured<S: AsyncRead + AsyncWrite + Unpin>(
     secured_with_alpn(stream, url, files, &[]).await
 }
 
-/// Like [`secured`], offering these application protocols.
+/// Like [`connect_tls`], offering these application protocols.
 #[cfg(feature = "tls")]
 pub(crate) async fn secured_with_alpn<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
@@ -87,7 +87,7 @@ pub(crate) async fn diagnose(url: &Url, files: &TlsFiles, fault: Fault) -> Fault
                 let problem = format!("the port requires TLS; use {}:// in --server", url.schemes.secure);
                 replies_with_tls(url, &client_hello()).await?.then_some(problem)
             }
-            (Fault::Broken(_), true) => rejection(url, files).await,
+            (Fault::Broken(_), true) => detect_certificate_rejection(url, files).await,
             // A line-based server is still waiting for the end of what it takes for a command.
             (Fault::Silent(_), true) => {
                 let problem = format!("the port does not use TLS; use {}:// in --server", url.schemes.plain);
@@ -117,9 +117,9 @@ fn client_hello() -> Vec<u8> {
 
 /// Returns an error message if the server completes the handshake and then closes an idle connection, which suggests
 /// that it rejects the client certificate.
-async fn rejection(url: &Url, files: &TlsFiles) -> Option<String> {
+async fn detect_certificate_rejection(url: &Url, files: &TlsFiles) -> Option<String> {
     let stream = TcpStream::connect(url.authority()).await.ok()?;
-    let error = secured(stream, url, files).await.ok()?.read_u8().await.err()?;
+    let error = connect_tls(stream, url, files).await.ok()?.read_u8().await.err()?;
     let cause = if files.cert.is_some() { "rejects the" } else { "requires a" };
     Some(format!(
         "the server closes the connection after the handshake, so it probably {cause} client certificate: {error}"
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_a_reply_in_the_other_protocol_is_a_mismatch() {
+    async fn tls_mismatch_requires_reply_in_other_protocol() {
         let alert: &[u8] = &[0x15, 3, 3, 0, 2, 2, 40];
         let (broken, silent) = (Fault::Broken("closed".to_owned()), Fault::Silent(Duration::ZERO));
         for (scheme, fault, reply, mismatch) in [

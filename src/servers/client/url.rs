@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_has_a_scheme_a_host_and_a_port() {
+    fn url_requires_scheme_host_and_port() {
         for text in ["http://127.0.0.1:2379", "https://etcd-1:2379", "http://[::1]:2379"] {
             assert_eq!(text.parse::<Url>().unwrap().to_string(), text);
         }

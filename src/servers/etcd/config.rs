@@ -6,44 +6,48 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::yaml::Document;
+use super::yaml::EtcdYamlDocument;
 use crate::servers::{
-    driver::DataPlace,
+    driver::ServerDataDirs,
     launch::{
         built_in::Directories,
-        command::Launch,
+        command::ServerCommandLine,
         error::ExecError,
-        file::{Rendered, read},
-        setting::{Setting, is_loopback, refuse, resolve, split_address},
-        start::Start,
-        template::Filler,
+        file::{RenderedConfigFile, read},
+        setting::{Setting, config_error, is_loopback, resolve, split_address},
+        start::ConfigMergeContext,
+        template::TemplateRenderer,
     },
 };
 
 /// The name of the merged copy of the user's configuration file, which is written to the data directory.
-pub(super) const MERGED: &str = ".chronik-etcd.yml";
+pub(super) const MERGED_FILE_NAME: &str = ".chronik-etcd.yml";
 /// Other ways to find the initial members, which etcd rejects together with `initial-cluster`.
-const DISCOVERY: &[&str] =
+const DISCOVERY_KEYS: &[&str] =
     &["discovery", "discovery-srv", "discovery-endpoints", "discovery-token", "discovery-config"];
-const PEER: &str = "endpoint(node, 'etcd-peer', 'peer')";
+const PEER_ENDPOINT_EXPR: &str = "endpoint(node, 'etcd-peer', 'peer')";
 
 /// The settings that etcd would use without `exec`.
-struct Settings {
-    launch: Launch,
-    file: Option<(Setting, Document)>,
+struct EtcdSettings {
+    launch: ServerCommandLine,
+    file: Option<(Setting, EtcdYamlDocument)>,
 }
 
-impl Settings {
-    fn load(launch: &Launch, pending: &[Rendered]) -> Result<Self, ExecError> {
+impl EtcdSettings {
+    fn load(launch: &ServerCommandLine, pending: &[RenderedConfigFile]) -> Result<Self, ExecError> {
         let flag = launch.flag(&["config-file"]).filter(|flag| !flag.value.is_empty());
         let named = flag.or_else(|| launch.variable("ETCD_CONFIG_FILE"));
         let load = |named: Setting| {
-            let document = Document::parse(&read(Path::new(&named.value), pending)?).map_err(|error| {
-                refuse(format!("{named}, which is not valid YAML for etcd ({error})"), "correct the file")
-            })?;
+            let document =
+                EtcdYamlDocument::parse(&read(Path::new(&named.value), pending)?).map_err(|error| {
+                    config_error(
+                        format!("{named}, which is not valid YAML for etcd ({error})"),
+                        "correct the file",
+                    )
+                })?;
             Ok::<_, ExecError>((named, document))
         };
-        let readable = named.filter(|named| named.is_literal() && !hides_file(launch));
+        let readable = named.filter(|named| named.is_literal() && !has_inaccessible_config_file(launch));
         Ok(Self { launch: launch.clone(), file: readable.map(load).transpose()? })
     }
 
@@ -51,7 +55,7 @@ impl Settings {
         if let Some((file, document)) = &self.file {
             return Some(Setting::in_file(Path::new(&file.value), key, document.get(key)?));
         }
-        let setting = self.launch.flag(&[key]).or_else(|| self.launch.variable(&variable(key)));
+        let setting = self.launch.flag(&[key]).or_else(|| self.launch.variable(&env_variable_name(key)));
         setting.filter(|setting| !setting.value.is_empty())
     }
 
@@ -60,8 +64,9 @@ impl Settings {
     }
 
     /// Returns the URL scheme of the peer listener, preferring the listener on the advertised port.
-    fn peer_scheme(&self, filler: &Filler) -> Option<String> {
-        let port = filler.fill("the peer endpoint", &format!("{{{{ port({PEER}) }}}}")).ok()?;
+    fn peer_scheme(&self, filler: &TemplateRenderer) -> Option<String> {
+        let port =
+            filler.render("the peer endpoint", &format!("{{{{ port({PEER_ENDPOINT_EXPR}) }}}}")).ok()?;
         let listen = self.get("listen-peer-urls")?;
         Some(urls(&listen.value).min_by_key(|url| url.port != port)?.scheme.to_owned())
     }
@@ -72,26 +77,29 @@ impl Settings {
 }
 
 /// Returns the data and log directories that etcd would use.
-pub(super) fn read_directories(launch: &Launch, pending: &[Rendered]) -> Result<Directories, ExecError> {
-    let settings = Settings::load(launch, pending)?;
+pub(super) fn read_directories(
+    launch: &ServerCommandLine,
+    pending: &[RenderedConfigFile],
+) -> Result<Directories, ExecError> {
+    let settings = EtcdSettings::load(launch, pending)?;
     Ok(Directories { data: settings.get("data-dir"), log: settings.get("wal-dir") })
 }
 
 /// Makes the template's `scheme` default to the scheme of etcd's peer listener.
 pub(super) fn set_default_scheme(
-    launch: &Launch,
-    pending: &[Rendered],
-    filler: &mut Filler,
+    launch: &ServerCommandLine,
+    pending: &[RenderedConfigFile],
+    filler: &mut TemplateRenderer,
 ) -> Result<(), ExecError> {
-    if let Some(scheme) = Settings::load(launch, pending)?.peer_scheme(filler) {
+    if let Some(scheme) = EtcdSettings::load(launch, pending)?.peer_scheme(filler) {
         filler.set_default("scheme", &scheme);
     }
     Ok(())
 }
 
 /// Applies the template's flags, as flags or in a merged copy of the configuration file.
-pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
-    let settings = Settings::load(start.launch, start.files)?;
+pub(super) fn configure(start: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
+    let settings = EtcdSettings::load(start.launch, start.files)?;
     check_wrapper(start, &settings)?;
     check_membership(start, &settings)?;
     check_peer_scheme(start, &settings)?;
@@ -106,27 +114,27 @@ pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
     if let Some((named, document)) = settings.file {
         return merge(start, &named, document, &flags);
     }
-    for key in DISCOVERY {
-        start.launch.unset(&variable(key));
+    for key in DISCOVERY_KEYS {
+        start.launch.unset(&env_variable_name(key));
         flags.extend(start.launch.flag(&[key]).map(|_| format!("--{key}=")));
     }
     for flag in flags {
-        start.launch.unset(&variable(split_flag(&flag).0));
+        start.launch.unset(&env_variable_name(split_flag(&flag).0));
         start.launch.append(flag);
     }
     Ok(())
 }
 
 fn merge(
-    start: &mut Start<'_>,
+    start: &mut ConfigMergeContext<'_>,
     named: &Setting,
-    mut document: Document,
+    mut document: EtcdYamlDocument,
     flags: &[String],
 ) -> Result<(), ExecError> {
     let no_place =
-        || refuse(format!("{named}, and its merged copy needs a data directory"), "add --attest DIR");
-    let path = resolve(&start.attested.ok_or_else(no_place)?.dir).join(MERGED);
-    DISCOVERY.iter().for_each(|key| document.remove(key));
+        || config_error(format!("{named}, and its merged copy needs a data directory"), "add --attest DIR");
+    let path = resolve(&start.reported_dir.ok_or_else(no_place)?.dir).join(MERGED_FILE_NAME);
+    DISCOVERY_KEYS.iter().for_each(|key| document.remove(key));
     flags.iter().map(|flag| split_flag(flag)).for_each(|(key, value)| document.set(key, value));
     for word in start.launch.arguments().iter().filter(|word| word.starts_with('-')) {
         let (key, _) = split_flag(word);
@@ -137,47 +145,55 @@ fn merge(
         }
     }
     if named.origin.starts_with('-') {
-        start.launch.redirect(&named.value, &path)?;
+        start.launch.replace_path(&named.value, &path)?;
     } else {
         start.launch.append(format!("--config-file={}", path.display()));
     }
-    start.files.push(Rendered::private(path, document.render()));
+    start.files.push(RenderedConfigFile::private(path, document.render()));
     Ok(())
 }
 
 /// Returns true if etcd is given a configuration file that `exec` cannot read or replace.
-fn hides_file(launch: &Launch) -> bool {
+fn has_inaccessible_config_file(launch: &ServerCommandLine) -> bool {
     let names_file = |text: &str| text.contains("-config-file") || text.contains("ETCD_CONFIG_FILE=");
     launch.script().is_some_and(|script| names_file(&script))
-        || launch.is_in_container() && launch.words.iter().any(|word| names_file(&word.to_string_lossy()))
+        || launch.is_in_container() && launch.argv.iter().any(|word| names_file(&word.to_string_lossy()))
 }
 
-fn check_wrapper(start: &Start<'_>, settings: &Settings) -> Result<(), ExecError> {
+fn check_wrapper(start: &ConfigMergeContext<'_>, settings: &EtcdSettings) -> Result<(), ExecError> {
     // A member with data reads the membership from its data directory, so it does not need the flags.
-    if start.has_data && !start.filler.recovers() {
+    if start.has_data && !start.renderer.is_recovering() {
         return Ok(());
     }
     let named = settings.get("config-file").filter(|_| settings.file.is_none());
-    if hides_file(start.launch) || named.is_some() {
-        return Err(refuse(
+    if has_inaccessible_config_file(start.launch) || named.is_some() {
+        return Err(config_error(
             "--config-file or ETCD_CONFIG_FILE is set or expanded in a script or container, so etcd would ignore the cluster settings",
             "give --config-file directly to the command that `exec` runs, on the same file system",
         ));
     }
     // A script may fill in the flags itself, from `{{ }}` in its text or its variables.
-    let cluster_id = start.value("cluster_id")?;
+    let cluster_id = start.evaluate("cluster_id")?;
     let has_id = start.launch.env.values().any(|value| *value == *cluster_id);
     let substitute = if has_id { "initial-cluster-token" } else { &cluster_id };
-    start.launch.require_forwarding(if start.filler.recovers() { "force-new-cluster" } else { substitute })
+    start.launch.require_forwarding(if start.renderer.is_recovering() {
+        "force-new-cluster"
+    } else {
+        substitute
+    })
 }
 
-fn check_membership(start: &Start<'_>, settings: &Settings) -> Result<(), ExecError> {
-    let members = decided(start, "initial-cluster");
-    if let Some(force) =
-        settings.enabled("force-new-cluster").filter(|_| members.contains(',') && !start.filler.recovers())
+fn check_membership(start: &ConfigMergeContext<'_>, settings: &EtcdSettings) -> Result<(), ExecError> {
+    let members = rendered_flag_value(start, "initial-cluster");
+    if let Some(force) = settings
+        .enabled("force-new-cluster")
+        .filter(|_| members.contains(',') && !start.renderer.is_recovering())
     {
         let cause = format!("{force}, which would split this member from its cluster");
-        return Err(refuse(cause, "remove it; if the majority is lost, use `chronik-agent voters recover`"));
+        return Err(config_error(
+            cause,
+            "remove it; if the majority is lost, use `chronik-agent voters recover`",
+        ));
     }
     if let Some(proxy) = settings.enabled("proxy") {
         return Err(proxy.overrides_membership());
@@ -185,7 +201,7 @@ fn check_membership(start: &Start<'_>, settings: &Settings) -> Result<(), ExecEr
     if start.has_data {
         return Ok(());
     }
-    if let Some(discovery) = DISCOVERY.iter().find_map(|key| settings.get(key)) {
+    if let Some(discovery) = DISCOVERY_KEYS.iter().find_map(|key| settings.get(key)) {
         return Err(discovery.overrides_membership());
     }
     // Flags are overridden by the appended ones. A file or variable that describes another cluster suggests that one exists.
@@ -194,7 +210,7 @@ fn check_membership(start: &Start<'_>, settings: &Settings) -> Result<(), ExecEr
     let listed = own("initial-cluster");
     let others = listed.as_ref().filter(|own| !remote(&own.value).is_subset(&remote(members)));
     match own("initial-cluster-state").as_ref().filter(|own| own.value == "existing").or(others) {
-        Some(own) if decided(start, "initial-cluster-state") == "new" => Err(refuse(
+        Some(own) if rendered_flag_value(start, "initial-cluster-state") == "new" => Err(config_error(
             format!("{own}, but the agents decided to bootstrap a new cluster of {members}"),
             "remove the setting, or take over an existing cluster with `chronik-agent bootstrap adopt`",
         )),
@@ -204,8 +220,8 @@ fn check_membership(start: &Start<'_>, settings: &Settings) -> Result<(), ExecEr
 
 /// Rejects a peer URL scheme that differs from the one the other members use. A single mismatched member still works
 /// over its outgoing connections, so health checks pass and a rolling restart continues until quorum is lost.
-fn check_peer_scheme(start: &Start<'_>, settings: &Settings) -> Result<(), ExecError> {
-    let advertised = decided(start, "initial-advertise-peer-urls");
+fn check_peer_scheme(start: &ConfigMergeContext<'_>, settings: &EtcdSettings) -> Result<(), ExecError> {
+    let advertised = rendered_flag_value(start, "initial-advertise-peer-urls");
     let (Some(listen), Some(own)) = (settings.get("listen-peer-urls"), urls(advertised).next()) else {
         return Ok(());
     };
@@ -217,14 +233,17 @@ fn check_peer_scheme(start: &Start<'_>, settings: &Settings) -> Result<(), ExecE
         same.first().map(|it| it.scheme).filter(|_| same.iter().all(|it| it.scheme != url.scheme))
     };
     if !start.has_data && conflict(own).is_some() {
-        return Err(refuse(format!("{listen}, but --set scheme is {}", own.scheme), "remove --set scheme"));
+        return Err(config_error(
+            format!("{listen}, but --set scheme is {}", own.scheme),
+            "remove --set scheme",
+        ));
     }
-    let is_exempt = !decided(start, "initial-cluster").contains(',')
-        || start.value("peer_url_updated | default")? == "true";
+    let is_exempt = !rendered_flag_value(start, "initial-cluster").contains(',')
+        || start.evaluate("peer_url_updated | default")? == "true";
     let dir = settings.path("data-dir").filter(|_| !start.launch.is_in_container());
-    let dir = dir.or_else(|| start.attested.map(|attested| attested.dir.clone()));
+    let dir = dir.or_else(|| start.reported_dir.map(|attested| attested.dir.clone()));
     let Some(dir) = dir.filter(|_| start.has_data && !is_exempt) else { return Ok(()) };
-    let place = DataPlace { dir, log_dir: settings.path("wal-dir") };
+    let place = ServerDataDirs { dir, log_dir: settings.path("wal-dir") };
     let Some((id, registered)) = place.etcd_peer_urls()? else { return Ok(()) };
     let registered = registered.join(",");
     let changed =
@@ -237,11 +256,14 @@ fn check_peer_scheme(start: &Start<'_>, settings: &Settings) -> Result<(), ExecE
          (if that was done while it was stopped, add --set peer_url_updated=true)",
         changed.join(",")
     );
-    Err(refuse(format!("{listen}, but the other members connect to {registered}"), &fix))
+    Err(config_error(format!("{listen}, but the other members connect to {registered}"), &fix))
 }
 
 /// Checks the data directory, and returns the one to set if etcd has none.
-fn missing_data_dir(start: &Start<'_>, settings: &Settings) -> Result<Option<PathBuf>, ExecError> {
+fn missing_data_dir(
+    start: &ConfigMergeContext<'_>,
+    settings: &EtcdSettings,
+) -> Result<Option<PathBuf>, ExecError> {
     if let Some(dir) = settings.get("data-dir") {
         return start.check_data_dir(&dir).map(|()| None);
     }
@@ -250,22 +272,22 @@ fn missing_data_dir(start: &Start<'_>, settings: &Settings) -> Result<Option<Pat
     }
     // etcd defaults to NAME.etcd in the working directory. Data there must not be left behind.
     let own = settings.get("name").map_or_else(|| "default".to_owned(), |name| name.value);
-    let defaults = [decided(start, "name"), &own].map(|name| format!("{name}.etcd"));
+    let defaults = [rendered_flag_value(start, "name"), &own].map(|name| format!("{name}.etcd"));
     let Some(value) = defaults.into_iter().find(|dir| Path::new(dir).is_dir()) else {
-        return Ok(start.attested.map(|attested| attested.dir.clone()));
+        return Ok(start.reported_dir.map(|attested| attested.dir.clone()));
     };
     let default = Setting { origin: "etcd's default data-dir".to_owned(), value };
     start.check_data_dir(&default).map(|()| Some(default.value.into()))
 }
 
 /// Returns the client URL to advertise, if etcd accepts remote clients but has no advertised URL configured.
-fn missing_client_url(start: &Start<'_>, settings: &Settings) -> Option<String> {
+fn missing_client_url(start: &ConfigMergeContext<'_>, settings: &EtcdSettings) -> Option<String> {
     let is_in_script =
         |script: String| script.to_lowercase().replace('_', "-").contains("advertise-client-urls");
     if settings.get("advertise-client-urls").is_some() || start.launch.script().is_some_and(is_in_script) {
         return None;
     }
-    let endpoint = start.value("endpoint(node, 'etcd-client', 'client')").ok()?;
+    let endpoint = start.evaluate("endpoint(node, 'etcd-client', 'client')").ok()?;
     let listen = settings.get("listen-client-urls")?;
     let remote = urls(&listen.value).filter(|url| !is_loopback(url.host));
     let url = remote.min_by_key(|url| url.port != split_address(&endpoint).1)?;
@@ -273,7 +295,7 @@ fn missing_client_url(start: &Start<'_>, settings: &Settings) -> Option<String> 
 }
 
 /// Returns the value that the rendered template assigns to the flag `key`.
-fn decided<'a>(start: &'a Start<'_>, key: &str) -> &'a str {
+fn rendered_flag_value<'a>(start: &'a ConfigMergeContext<'_>, key: &str) -> &'a str {
     start
         .text
         .lines()
@@ -287,7 +309,7 @@ fn split_flag(flag: &str) -> (&str, Option<&str>) {
     flag.split_once('=').map_or((flag, None), |(key, value)| (key, Some(value)))
 }
 
-fn variable(key: &str) -> String {
+fn env_variable_name(key: &str) -> String {
     format!("ETCD_{}", key.to_uppercase().replace('-', "_"))
 }
 

@@ -7,7 +7,7 @@ use crate::servers::{
     client::{http::Client, url::Url},
     descriptor::{AddressSyntax, Demo, DemoAddresses, Descriptor, Properties},
     fault::Fault,
-    kind::{DataWords, DefaultEndpoint, Facts, Recovery},
+    kind::{DefaultEndpoint, LogDirSettings, Recovery, ServerKindProperties},
     launch::built_in::BuiltInTemplate,
     secret,
 };
@@ -26,10 +26,10 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
 };
 
 /// etcd's default ports and data layout.
-const FACTS: Facts = Facts {
+const FACTS: ServerKindProperties = ServerKindProperties {
     endpoints: &[PEER, DefaultEndpoint { names: &["client", "etcd-client"], port: 2379 }],
     default_url: Some("http://127.0.0.1:2379"),
-    data: Some(DataWords { log_dir: "wal_dir", log_dir_variable: "ETCD_WAL_DIR" }),
+    data: Some(LogDirSettings { log_dir: "wal_dir", log_dir_variable: "ETCD_WAL_DIR" }),
     is_named_by_exec: false,
     takes_place_itself: false,
     is_missed: false,
@@ -39,7 +39,7 @@ const FACTS: Facts = Facts {
 const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
     programs: &["etcd"],
     configure: config::configure,
-    merged_files: &[config::MERGED],
+    merged_files: &[config::MERGED_FILE_NAME],
     join_instructions: Some(include_str!("templates/etcd.join")),
     set_defaults: config::set_default_scheme,
     read_directories: Some(config::read_directories),

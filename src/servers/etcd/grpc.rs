@@ -10,7 +10,7 @@ use tokio::{
 
 use crate::servers::{
     client::{
-        http::{Client, MOST, unreachable},
+        http::{Client, MAX_BODY_BYTES, unreachable},
         tls,
     },
     driver::Fault,
@@ -69,8 +69,8 @@ async fn exchange(stream: Box<dyn Stream>, request: Request<()>, message: &[u8])
         let chunk = chunk.map_err(broken)?;
         body.flow_control().release_capacity(chunk.len()).map_err(broken)?;
         received.put(chunk);
-        if received.len() > MOST {
-            return Err(Fault::TooLong(MOST));
+        if received.len() > MAX_BODY_BYTES {
+            return Err(Fault::TooLong(MAX_BODY_BYTES));
         }
     }
     // A response without a body may carry its status in the headers.
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_response_needs_a_zero_status_and_exactly_one_message() {
+    fn response_needs_zero_status_and_exactly_one_message() {
         let read = |trailers: &[(&str, &str)], body: &'static [u8]| {
             let trailers =
                 trailers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));

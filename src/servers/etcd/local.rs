@@ -14,16 +14,16 @@ use std::time::Duration;
 use tokio::net::{UdpSocket, lookup_host};
 
 use super::{
-    messages::{Empty, Header, LIST, LOGIN, List, Method, STATUS, Status, hex},
+    messages::{Empty, EtcdMemberListResponse, Header, LIST, LOGIN, Method, STATUS, Status, hex},
     metrics::Metrics,
-    peers::Peers,
+    peers::EtcdPeerClient,
     session::{Session, is_refusal},
 };
 use crate::{
     bootstrap::ServerId,
     servers::{
         client::url::Url,
-        driver::{Answer, AskError, Fault, Identity, ServerMember},
+        driver::{Fault, Identity, ServerMember, ServerPollResult, ServerRequestError},
     },
 };
 
@@ -34,36 +34,39 @@ const NO_LEADER: &str = "it has no leader: start a majority of the members, and 
 
 /// The local etcd member.
 #[derive(Debug)]
-pub(super) struct Local {
+pub(super) struct LocalEtcdMember {
     pub(super) session: Session,
-    pub(super) peers: Peers,
+    pub(super) peers: EtcdPeerClient,
     /// The peer address that the agent advertises.
     pub(super) address: Option<String>,
 }
 
-impl Local {
+impl LocalEtcdMember {
     /// Reads the member's state. `known` are the server ids that agents have reported.
-    pub(super) async fn answer(&self, known: &[ServerId]) -> Result<Answer, AskError> {
-        match self.by_api().await {
+    pub(super) async fn read_state(
+        &self,
+        known: &[ServerId],
+    ) -> Result<ServerPollResult, ServerRequestError> {
+        match self.read_from_api().await {
             Err(error)
                 if error.path == LOGIN.grpc
                     && matches!(error.fault, Fault::Refused(_) | Fault::Leaderless) =>
             {
-                self.by_metrics(error, known).await
+                self.read_from_metrics(error, known).await
             }
             // Until its first leader, etcd accepts client connections but does not serve them.
             Err(error)
                 if error.path == STATUS.grpc
                     && matches!(error.fault, Fault::Silent(_) | Fault::Leaderless) =>
             {
-                self.by_peer_port(error).await
+                self.read_from_peer_port(error).await
             }
             result => result,
         }
     }
 
     /// Reads the state through the v3 API. The index is read first, so the list is at least as new.
-    pub(super) async fn by_api(&self) -> Result<Answer, AskError> {
+    pub(super) async fn read_from_api(&self) -> Result<ServerPollResult, ServerRequestError> {
         let status: Status = self.session.call(STATUS, &Empty {}, READ_TIMEOUT).await?;
         let identity = self.identity(STATUS, &status.header)?;
         let members = if status.is_learner {
@@ -73,7 +76,7 @@ impl Local {
         };
         let explain =
             |error: String| if error == "etcdserver: no leader" { NO_LEADER.to_owned() } else { error };
-        Ok(Answer {
+        Ok(ServerPollResult {
             identity,
             version: Some(status.version),
             leader: (status.leader != 0).then(|| hex(status.leader)),
@@ -85,10 +88,14 @@ impl Local {
     }
 
     /// Reads the member's state from `/metrics` after a login failed with the error `login`.
-    async fn by_metrics(&self, login: AskError, known: &[ServerId]) -> Result<Answer, AskError> {
+    async fn read_from_metrics(
+        &self,
+        login: ServerRequestError,
+        known: &[ServerId],
+    ) -> Result<ServerPollResult, ServerRequestError> {
         let invalid = |problem: &str| self.error(METRICS, Fault::not_understood(problem));
         let is_learner = is_refusal(&login, "not supported for learner");
-        let text = match self.session.client.start_of(METRICS, READ_TIMEOUT).await {
+        let text = match self.session.client.get_prefix(METRICS, READ_TIMEOUT).await {
             Ok(text) => text,
             Err(_) if is_learner => {
                 let problem = "a learner cannot serve a login, and /metrics is unavailable on this port; authenticate with \
@@ -111,7 +118,7 @@ impl Local {
         } else {
             listed.map(|(_, members)| members).unwrap_or_default()
         };
-        Ok(Answer {
+        Ok(ServerPollResult {
             identity,
             version: Some(metrics.version),
             leader: None,
@@ -123,7 +130,10 @@ impl Local {
     }
 
     /// Identifies the member through its peer port, after the client port failed with the error `unserved`.
-    async fn by_peer_port(&self, unserved: AskError) -> Result<Answer, AskError> {
+    async fn read_from_peer_port(
+        &self,
+        unserved: ServerRequestError,
+    ) -> Result<ServerPollResult, ServerRequestError> {
         let leaderless = || self.error("", Fault::Leaderless);
         let (group, members) = match self.peer_list().await {
             Ok(listed) => listed,
@@ -132,7 +142,7 @@ impl Local {
         };
         // A joining member is missing from its own list until it has replayed the entry that added it.
         let me = members.iter().find(|member| self.address.iter().any(|own| member.addresses.contains(own)));
-        Ok(Answer {
+        Ok(ServerPollResult {
             identity: Identity { group, member: me.ok_or_else(leaderless)?.member.clone() },
             version: None,
             leader: None,
@@ -143,8 +153,8 @@ impl Local {
         })
     }
 
-    async fn voter_members(&self, identity: &Identity) -> Result<Vec<ServerMember>, AskError> {
-        let list: List = self.session.call(LIST, &Empty {}, READ_TIMEOUT).await?;
+    async fn voter_members(&self, identity: &Identity) -> Result<Vec<ServerMember>, ServerRequestError> {
+        let list: EtcdMemberListResponse = self.session.call(LIST, &Empty {}, READ_TIMEOUT).await?;
         let other = self.identity(LIST, &list.header)?;
         if *identity != other {
             return Err(self.error(LIST.grpc, Fault::TwoServers(describe(identity), describe(&other))));
@@ -162,8 +172,8 @@ impl Local {
     async fn learner_members(
         &self,
         identity: &Identity,
-        listed: Result<(String, Vec<ServerMember>), AskError>,
-    ) -> Result<Vec<ServerMember>, AskError> {
+        listed: Result<(String, Vec<ServerMember>), ServerRequestError>,
+    ) -> Result<Vec<ServerMember>, ServerRequestError> {
         match listed {
             Ok((cluster, members)) if cluster == identity.group => Ok(members),
             Ok((cluster, _)) => Err(self
@@ -199,19 +209,19 @@ impl Local {
         false
     }
 
-    async fn peer_list(&self) -> Result<(String, Vec<ServerMember>), AskError> {
+    async fn peer_list(&self) -> Result<(String, Vec<ServerMember>), ServerRequestError> {
         let missing = || self.error("", Fault::not_understood("the agent advertises no peer endpoint"));
         self.peers.local(self.address.as_deref().ok_or_else(missing)?, READ_TIMEOUT).await
     }
 
-    fn identity(&self, method: Method, header: &Header) -> Result<Identity, AskError> {
+    fn identity(&self, method: Method, header: &Header) -> Result<Identity, ServerRequestError> {
         let missing =
             || self.error(method.grpc, Fault::not_understood("the response has no cluster or member id"));
         header.identity().ok_or_else(missing)
     }
 
     /// Builds the error for a failed request to the client port.
-    pub(super) fn error(&self, path: &str, fault: Fault) -> AskError {
+    pub(super) fn error(&self, path: &str, fault: Fault) -> ServerRequestError {
         self.session.client.fault(path, fault)
     }
 }

@@ -121,7 +121,7 @@ pub(super) struct Status {
 }
 
 #[derive(Message, Deserialize)]
-pub(super) struct List {
+pub(super) struct EtcdMemberListResponse {
     #[prost(message, required, tag = "1")]
     pub(super) header: Header,
     #[prost(message, repeated, tag = "2")]
@@ -179,20 +179,20 @@ mod tests {
     use super::*;
 
     /// A status response captured from etcd 3.4.23.
-    const STATUS_ANSWER: &str = r#"{"header":{"cluster_id":"18442473120952679702","member_id":"15755076947241765032",
+    const STATUS_RESPONSE: &str = r#"{"header":{"cluster_id":"18442473120952679702","member_id":"15755076947241765032",
         "revision":"1","raft_term":"2"},"version":"3.4.23","dbSize":"20480","leader":"15755076947241765032","raftIndex":"4",
         "raftTerm":"2","raftAppliedIndex":"4","dbSizeInUse":"16384"}"#;
-    const PEERS_ANSWER: &str = r#"[{"id":15755076947241765032,"peerURLs":["http://127.0.0.1:33380"],"name":"default",
+    const PEERS_RESPONSE: &str = r#"[{"id":15755076947241765032,"peerURLs":["http://127.0.0.1:33380"],"name":"default",
         "clientURLs":["http://127.0.0.1:33379"]},{"id":7,"isLearner":true,"peerURLs":["https://[::1]:2380"]}]"#;
 
     #[test]
-    fn answers_are_understood() {
-        let status: Status = serde_json::from_str(STATUS_ANSWER).unwrap();
+    fn parses_captured_responses() {
+        let status: Status = serde_json::from_str(STATUS_RESPONSE).unwrap();
         let identity =
             Identity { group: "fff0d3975212fd16".to_owned(), member: "daa54702714a88a8".to_owned() };
         assert_eq!(status.header.identity().unwrap(), identity);
         assert_eq!((hex(status.leader), status.applied), (identity.member.clone(), 4));
-        let members: Vec<Member> = serde_json::from_str(PEERS_ANSWER).unwrap();
+        let members: Vec<Member> = serde_json::from_str(PEERS_RESPONSE).unwrap();
         let members: Vec<ServerMember> = members.into_iter().map(ServerMember::from).collect();
         let member = |member: &str, name: &str, address: &str, votes| ServerMember {
             member: member.to_owned(),
@@ -211,14 +211,14 @@ mod tests {
     }
 
     #[test]
-    fn an_etcd_without_a_leader_leaves_zeros_out() {
+    fn omitted_status_fields_default_to_zero() {
         let text = r#"{"header":{"cluster_id":"1","member_id":"2"},"version":"3.4.23","errors":["etcdserver: no leader"]}"#;
         let status: Status = serde_json::from_str(text).unwrap();
         assert_eq!((status.leader, status.applied, status.errors.len()), (0, 0, 1));
     }
 
     #[test]
-    fn an_empty_protobuf_response_has_no_identity() {
+    fn empty_protobuf_response_has_no_identity() {
         assert_eq!(Status::decode(&[][..]).unwrap().header.identity(), None);
     }
 }

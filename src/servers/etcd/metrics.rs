@@ -73,7 +73,7 @@ etcd_server_version{server_version="3.5.30"} 1"#;
     }
 
     #[test]
-    fn the_cluster_follows_from_connected_peers_only() {
+    fn cluster_id_is_inferred_only_from_connected_peers() {
         let cluster = |known: &[&str]| {
             let known: Vec<ServerId> = known.iter().map(|id| (*id).to_owned().try_into().unwrap()).collect();
             Metrics::parse(TEXT).unwrap().cluster(&known)

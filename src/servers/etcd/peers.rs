@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::messages::{Member, hex};
 use crate::servers::{
     client::{http::Client, url::Url},
-    driver::{AskError, Fault, SIGHT_WITHIN, ServerMember},
+    driver::{Fault, PROBE_TIMEOUT, ServerMember, ServerRequestError},
     health::MemberHealth,
 };
 
@@ -16,13 +16,13 @@ const MEMBERS: &str = "/members";
 
 /// A client of the members' peer ports.
 #[derive(Debug)]
-pub(super) struct Peers {
+pub(super) struct EtcdPeerClient {
     client: Client,
     /// The peer URLs of the latest member list. [`ServerMember`] drops their schemes.
     urls: watch::Sender<Vec<String>>,
 }
 
-impl Peers {
+impl EtcdPeerClient {
     /// Creates a peer client that uses the certificates of `client`, but never its password.
     pub(super) fn new(client: Client) -> Self {
         Self { client, urls: watch::Sender::new(Vec::new()) }
@@ -50,7 +50,7 @@ impl Peers {
         &self,
         address: &str,
         limit: Duration,
-    ) -> Result<(String, Vec<ServerMember>), AskError> {
+    ) -> Result<(String, Vec<ServerMember>), ServerRequestError> {
         let url = self.parse(address)?;
         let other = Url { is_secure: !url.is_secure, ..url.clone() };
         let (cluster, members) = match self.members(url, limit).await {
@@ -80,17 +80,17 @@ impl Peers {
         health
     }
 
-    async fn cluster_at(&self, address: &str) -> Result<String, AskError> {
-        Ok(self.members(self.parse(address)?, SIGHT_WITHIN).await?.0)
+    async fn cluster_at(&self, address: &str) -> Result<String, ServerRequestError> {
+        Ok(self.members(self.parse(address)?, PROBE_TIMEOUT).await?.0)
     }
 
-    fn parse(&self, address: &str) -> Result<Url, AskError> {
+    fn parse(&self, address: &str) -> Result<Url, ServerRequestError> {
         let url = self.url(address);
         url.parse()
             .map_err(|_| self.client.fault("", Fault::NotUnderstood(format!("unsupported peer URL {url:?}"))))
     }
 
-    async fn members(&self, url: Url, limit: Duration) -> Result<(String, Vec<Member>), AskError> {
+    async fn members(&self, url: Url, limit: Duration) -> Result<(String, Vec<Member>), ServerRequestError> {
         let client = Client::new(url, self.client.tls().clone());
         let reply = Box::pin(client.send(MEMBERS, None, limit)).await?;
         let invalid = |problem: &str| client.fault(MEMBERS, Fault::not_understood(problem));

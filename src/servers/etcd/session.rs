@@ -12,8 +12,8 @@ use super::{
     messages::{LOGIN, Login, LoginRequest, Method},
 };
 use crate::servers::{
-    client::http::{Client, hidden},
-    driver::{AskError, Fault},
+    client::http::{Client, sensitive_header_value},
+    driver::{Fault, ServerRequestError},
 };
 
 /// Timeout of a login, which costs etcd a bcrypt hash and a Raft entry.
@@ -49,9 +49,9 @@ impl Session {
         method: Method,
         request: &(impl Message + Serialize),
         limit: Duration,
-    ) -> Result<R, AskError> {
+    ) -> Result<R, ServerRequestError> {
         let rejection = match self.send(method, request, limit).await {
-            Err(error @ AskError { fault: Fault::Secret(_), .. }) => error,
+            Err(error @ ServerRequestError { fault: Fault::Secret(_), .. }) => error,
             result => return result,
         };
         let secret = self.client.secret().map_err(|fault| self.client.fault("", fault))?;
@@ -59,20 +59,20 @@ impl Session {
         self.send(method, request, limit).await
     }
 
-    async fn log_in(&self, secret: &str) -> Result<(), AskError> {
+    async fn log_in(&self, secret: &str) -> Result<(), ServerRequestError> {
         let error = |fault| self.client.fault(LOGIN.grpc, fault);
         let invalid = || error(Fault::Secret("the file must contain USER:PASSWORD".to_owned()));
         let (name, password) = secret.split_once(':').ok_or_else(invalid)?;
         let request = LoginRequest { name: name.to_owned(), password: password.to_owned() };
         match self.send(LOGIN, &request, LOGIN_TIMEOUT).await {
             Ok(Login { token }) => {
-                self.token.send_replace(Some(hidden(&token).map_err(error)?));
+                self.token.send_replace(Some(sensitive_header_value(&token).map_err(error)?));
                 Ok(())
             }
             // Older versions reject a leftover token after `auth disable`.
             Err(refusal) if is_refusal(&refusal, "authentication is not enabled") => Ok(()),
             // The server has just answered, so it is not down.
-            Err(AskError { fault: Fault::Silent(_), .. }) => {
+            Err(ServerRequestError { fault: Fault::Silent(_), .. }) => {
                 Err(error(Fault::refused("the login timed out")))
             }
             Err(other) => Err(other),
@@ -84,7 +84,7 @@ impl Session {
         method: Method,
         request: &(impl Message + Serialize),
         limit: Duration,
-    ) -> Result<R, AskError> {
+    ) -> Result<R, ServerRequestError> {
         let result = timeout(limit, Box::pin(self.exchange(method, request, limit))).await;
         let result = result.unwrap_or(Err(Fault::Silent(limit))).map_err(classify);
         // A token names a Raft index. A member that was restored to an earlier index blocks on it instead of rejecting it.
@@ -125,7 +125,7 @@ impl Session {
 }
 
 /// Returns true if etcd refused a request with a message that contains `text`.
-pub(super) fn is_refusal(error: &AskError, text: &str) -> bool {
+pub(super) fn is_refusal(error: &ServerRequestError, text: &str) -> bool {
     matches!(&error.fault, Fault::Refused(message) if message.contains(text))
 }
 

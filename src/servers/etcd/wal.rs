@@ -13,7 +13,7 @@ use std::{
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::super::driver::{DataError, DataPlace};
+use super::super::driver::{DataError, ServerDataDirs};
 
 /// The types of the first two records in a WAL file.
 const CHECKSUM: u64 = 4;
@@ -22,7 +22,7 @@ const METADATA: u64 = 1;
 const ENTRY: u64 = 2;
 const SNAPSHOT: u64 = 5;
 /// Number of bytes read from the start of a WAL file to find the ids. The first two records take about a hundred.
-const BEGINNING: u64 = 4_096;
+const HEADER_READ_BYTES: u64 = 4_096;
 
 /// The Raft entry type of a configuration change, `raftpb.EntryConfChange`.
 const CONF_CHANGE: u64 = 1;
@@ -45,7 +45,7 @@ pub(super) fn identity(dir: &Path) -> Result<Option<Ids>, DataError> {
     let Some(first) = files(dir)?.into_iter().min() else { return Ok(None) };
     let mut bytes = Vec::new();
     let file = File::open(&first).map_err(DataError::at(&first))?;
-    file.take(BEGINNING).read_to_end(&mut bytes).map_err(DataError::at(&first))?;
+    file.take(HEADER_READ_BYTES).read_to_end(&mut bytes).map_err(DataError::at(&first))?;
     let problem = || "it does not start with a valid etcd WAL header".to_owned();
     ids(&bytes).map(Some).ok_or_else(|| DataError { path: first.clone(), problem: problem() })
 }
@@ -60,7 +60,7 @@ pub(super) fn last_entry(dir: &Path) -> Result<Option<u64>, DataError> {
     Ok(Some(last_index(BufReader::new(file), begins_with.unwrap_or_default().saturating_sub(1))))
 }
 
-impl DataPlace {
+impl ServerDataDirs {
     /// Returns the etcd member's id and peer URLs; `None` if the data does not record them.
     ///
     /// Like etcd at startup, this takes the members from the newest snapshot and replays the configuration changes in
@@ -71,15 +71,15 @@ impl DataPlace {
     pub(super) fn etcd_peer_urls(&self) -> Result<Option<(u64, Vec<String>)>, DataError> {
         let dir = self.log_dir.clone().unwrap_or_else(|| self.dir.join("member/wal"));
         let Some(id) = identity(&dir)?.map(|ids| ids.member) else { return Ok(None) };
-        let (snapshot_index, mut member) = in_snapshot(&self.dir.join("member/snap"), id).unzip();
+        let (snapshot_index, mut member) = member_from_snapshot(&self.dir.join("member/snap"), id).unzip();
         let (mut paths, mut buffer) = (files(&dir)?, Vec::new());
         paths.sort();
         for path in paths {
             let mut log = BufReader::new(File::open(&path).map_err(DataError::at(&path))?);
-            while let Some((kind, entry)) = next(&mut log, &mut buffer) {
+            while let Some((kind, entry)) = read_next_record(&mut log, &mut buffer) {
                 if kind == ENTRY && number(entry, 1) == Some(CONF_CHANGE) && number(entry, 3) > snapshot_index
                 {
-                    member = in_entry(entry, id).or(member);
+                    member = member_from_entry(entry, id).or(member);
                 }
             }
         }
@@ -88,14 +88,14 @@ impl DataPlace {
 }
 
 /// Extracts member `id` from the context of a `raftpb.ConfChange` entry. Promotions and removals carry no URLs.
-fn in_entry(entry: &[u8], id: u64) -> Option<Member> {
+fn member_from_entry(entry: &[u8], id: u64) -> Option<Member> {
     let change = field(entry, 4).filter(|change| number(change, 3) == Some(id))?;
     serde_json::from_slice(field(change, 4)?).ok()
 }
 
 /// Returns the index of the newest snapshot, and member `id` as recorded in it. The snapshot's payload is the v2 store
 /// as JSON.
-fn in_snapshot(dir: &Path, id: u64) -> Option<(u64, Member)> {
+fn member_from_snapshot(dir: &Path, id: u64) -> Option<(u64, Member)> {
     let paths = fs::read_dir(dir).ok()?.flatten().map(|entry| entry.path());
     let file = fs::read(paths.filter(|path| path.extension().is_some_and(|it| it == "snap")).max()?).ok()?;
     let snapshot = field(&file, 2)?;
@@ -118,7 +118,7 @@ fn field(message: &[u8], wanted: u64) -> Option<&[u8]> {
 fn last_index(mut log: impl Read, before: u64) -> u64 {
     let (mut last, mut bytes) = (before, Vec::new());
     // The rest of the file is preallocated with zeros, which do not parse as a record.
-    while let Some((kind, data)) = next(&mut log, &mut bytes) {
+    while let Some((kind, data)) = read_next_record(&mut log, &mut bytes) {
         match kind {
             // The index can go backwards, because an uncommitted entry may have been overwritten.
             ENTRY => last = number(data, 3).unwrap_or(last),
@@ -130,7 +130,7 @@ fn last_index(mut log: impl Read, before: u64) -> u64 {
 }
 
 /// Reads the next record into `bytes`.
-fn next<'a>(log: &mut impl Read, bytes: &'a mut Vec<u8>) -> Option<(u64, &'a [u8])> {
+fn read_next_record<'a>(log: &mut impl Read, bytes: &'a mut Vec<u8>) -> Option<(u64, &'a [u8])> {
     let mut head = [0; 8];
     log.read_exact(&mut head).ok()?;
     bytes.clear();
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     /// The start of a WAL file written by etcd 3.4.23.
-    const REAL: [u8; 56] = [
+    const CAPTURED_WAL: [u8; 56] = [
         0x04, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x84, 0x08, 0x04, 0x10, 0x00, 0x00, 0x00, 0x00, 0x00, 0x20,
         0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x08, 0x01, 0x10, 0x9f, 0xb4, 0xe5, 0xfc, 0x05, 0x1a, 0x16,
         0x08, 0xa8, 0x91, 0xaa, 0x8a, 0xa7, 0xe0, 0xd1, 0xd2, 0xda, 0x01, 0x10, 0x96, 0xfa, 0xcb, 0x90, 0xf5,
@@ -243,26 +243,26 @@ mod tests {
     ];
 
     #[test]
-    fn the_ids_are_those_that_etcd_wrote() {
+    fn reads_ids_from_captured_wal() {
         let expected = Ids { member: 15_755_076_947_241_765_032, cluster: 18_442_473_120_952_679_702 };
-        assert_eq!(ids(&REAL), Some(expected));
-        for length in 0..REAL.len() {
-            assert_eq!(ids(&REAL[..length]), None, "cut after {length} bytes");
+        assert_eq!(ids(&CAPTURED_WAL), Some(expected));
+        for length in 0..CAPTURED_WAL.len() {
+            assert_eq!(ids(&CAPTURED_WAL[..length]), None, "cut after {length} bytes");
         }
     }
 
     /// Builds a WAL record of type `kind` whose data has `number` in field `at`, aligned as etcd does.
-    fn numbered(kind: u8, at: u8, number: u8) -> Vec<u8> {
+    fn build_record(kind: u8, at: u8, number: u8) -> Vec<u8> {
         let message = [0x08, kind, 0x10, 0x00, 0x1a, 0x02, at << 3, number];
         [&[8, 0, 0, 0, 0, 0, 0, 0], &message[..]].concat()
     }
 
     #[test]
-    fn the_last_entry_is_the_one_that_stands() {
-        let (entry, snapshot) = (|number| numbered(2, 3, number), |number| numbered(5, 1, number));
+    fn last_index_comes_from_latest_complete_record() {
+        let (entry, snapshot) = (|number| build_record(2, 3, number), |number| build_record(5, 1, number));
         let last = |records: &[Vec<u8>]| last_index(records.concat().as_slice(), 4);
-        assert_eq!(last(&[REAL.to_vec()]), 4, "it was begun just now");
-        assert_eq!(last(&[REAL.to_vec(), entry(5), entry(6), vec![0; 4_096]]), 6);
+        assert_eq!(last(&[CAPTURED_WAL.to_vec()]), 4, "it was begun just now");
+        assert_eq!(last(&[CAPTURED_WAL.to_vec(), entry(5), entry(6), vec![0; 4_096]]), 6);
         assert_eq!(
             last(&[entry(5), entry(6), entry(7), entry(6)]),
             6,
@@ -277,12 +277,12 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_log_have_no_ids() {
+    fn invalid_wal_has_no_ids() {
         for byte in [0, 0x7f, 0x80, 0xff] {
             assert_eq!(ids(&[byte; 64]), None);
         }
-        for at in 0..REAL.len() {
-            let mut bytes = REAL;
+        for at in 0..CAPTURED_WAL.len() {
+            let mut bytes = CAPTURED_WAL;
             bytes[at] ^= 0xff;
             // The result does not matter, as long as parsing terminates.
             ids(&bytes);

@@ -14,12 +14,12 @@ const NULLS: &[&str] = &["", "~", "null", "Null", "NULL"];
 
 /// The top-level settings. As in etcd, keys are case-insensitive and the last duplicate wins.
 #[derive(Debug)]
-pub(super) struct Document(Map<String, Value>);
+pub(super) struct EtcdYamlDocument(Map<String, Value>);
 
-impl Document {
+impl EtcdYamlDocument {
     /// Parses the first document of `text`.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        match node(&mut Parser::new_from_str(text), &mut BTreeMap::new(), 0)? {
+        match parse_node(&mut Parser::new_from_str(text), &mut BTreeMap::new(), 0)? {
             None | Some(Value::Null) => Ok(Self(Map::new())),
             Some(Value::Object(map)) => {
                 Ok(Self(map.into_iter().map(|(key, value)| (key.to_lowercase(), value)).collect()))
@@ -47,12 +47,12 @@ impl Document {
     }
 
     pub(super) fn render(self) -> String {
-        format!("---{}\n", block(&Value::Object(self.0), "\n"))
+        format!("---{}\n", render_block(&Value::Object(self.0), "\n"))
     }
 }
 
 /// Reads the next node; `None` at the end of a collection or of the input.
-fn node<'a>(
+fn parse_node<'a>(
     parser: &mut Parser<'a, StrInput<'a>>,
     anchors: &mut BTreeMap<usize, Value>,
     depth: usize,
@@ -63,11 +63,13 @@ fn node<'a>(
     let Some((event, _)) = parser.next().transpose().map_err(|error| error.to_string())? else {
         return Ok(None);
     };
-    let mut children =
-        || std::iter::from_fn(|| node(parser, anchors, depth + 1).transpose()).collect::<Result<Vec<_>, _>>();
+    let mut children = || {
+        std::iter::from_fn(|| parse_node(parser, anchors, depth + 1).transpose())
+            .collect::<Result<Vec<_>, _>>()
+    };
     let (anchor, value) = match event {
         Event::Nothing | Event::StreamStart | Event::DocumentStart(..) => {
-            return node(parser, anchors, depth);
+            return parse_node(parser, anchors, depth);
         }
         Event::StreamEnd | Event::DocumentEnd | Event::SequenceEnd | Event::MappingEnd => return Ok(None),
         Event::Alias(anchor) => (anchor, anchors.get(&anchor).cloned().ok_or("an alias refers to itself")?),
@@ -77,14 +79,14 @@ fn node<'a>(
             (anchor, if NULLS.contains(&source.as_str()) { Value::Null } else { source.into() })
         }
         Event::SequenceStart(anchor, ..) => (anchor, Value::Array(children()?)),
-        Event::MappingStart(anchor, ..) => (anchor, mapping(&children()?)),
+        Event::MappingStart(anchor, ..) => (anchor, build_mapping(&children()?)),
     };
     anchors.insert(anchor, value.clone());
     Ok(Some(value))
 }
 
 /// Builds a mapping from alternating keys and values, and expands merge keys.
-fn mapping(children: &[Value]) -> Value {
+fn build_mapping(children: &[Value]) -> Value {
     let mut map = Map::new();
     for [key, value] in children.as_chunks().0 {
         if key == "<<" {
@@ -97,8 +99,9 @@ fn mapping(children: &[Value]) -> Value {
 }
 
 /// Renders `value` as the YAML text that follows `key:` or `-`. `newline` includes the indentation.
-fn block(value: &Value, newline: &str) -> String {
-    let entry = |head: &str, value| format!("{newline}{head}{}", block(value, &format!("{newline}  ")));
+fn render_block(value: &Value, newline: &str) -> String {
+    let entry =
+        |head: &str, value| format!("{newline}{head}{}", render_block(value, &format!("{newline}  ")));
     let head = |key: &str| {
         let is_plain = !key.is_empty() && key.chars().all(|char| char.is_ascii_alphanumeric() || char == '-');
         if is_plain { format!("{key}:") } else { quote(key) + ":" }
@@ -136,7 +139,7 @@ mod tests {
         let text =
             "proxy: 'off'\ncount: 010\nclient: &tls {auto-tls: yes}\npeer:\n  <<: *tls\nName: a\nName: b\n";
         assert_eq!(
-            Document::parse(text).unwrap().render(),
+            EtcdYamlDocument::parse(text).unwrap().render(),
             "---\nproxy: \"off\"\ncount: 010\nclient:\n  auto-tls: yes\npeer:\n  auto-tls: yes\nname: b\n"
         );
     }
@@ -144,14 +147,14 @@ mod tests {
     #[test]
     fn empty_values_are_unset() {
         for text in ["", "# comment", "---\n", "wal-dir:", "wal-dir: ''", "{\"wal-dir\": null}"] {
-            assert_eq!(Document::parse(text).unwrap().get("wal-dir"), None, "{text}");
+            assert_eq!(EtcdYamlDocument::parse(text).unwrap().get("wal-dir"), None, "{text}");
         }
     }
 
     #[test]
     fn other_formats_are_rejected() {
         for text in ["ETCD_NAME=a", "- a", "a: [", "a: &a [*a]", &"- ".repeat(10_000)] {
-            assert!(Document::parse(text).is_err(), "{text}");
+            assert!(EtcdYamlDocument::parse(text).is_err(), "{text}");
         }
     }
 }

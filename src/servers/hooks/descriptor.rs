@@ -7,7 +7,7 @@ use chronik_providers::expand_path;
 use super::{Hooks, check};
 use crate::servers::{
     descriptor::{AddressSyntax, Descriptor, Properties},
-    kind::Facts,
+    kind::ServerKindProperties,
 };
 
 pub(in crate::servers) static DESCRIPTOR: Descriptor<PathBuf> = Descriptor {
@@ -26,7 +26,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<PathBuf> = Descriptor {
 
 /// The static properties of a server managed through hooks. There are no defaults: the agent knows only what the hooks
 /// report.
-const FACTS: Facts = Facts {
+const FACTS: ServerKindProperties = ServerKindProperties {
     endpoints: &[],
     default_url: None,
     data: None,

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use super::{
-    command::Launch, error::ExecError, file::Rendered, setting::Setting, start::Start, template::Filler,
+    command::ServerCommandLine, error::ExecError, file::RenderedConfigFile, setting::Setting,
+    start::ConfigMergeContext, template::TemplateRenderer,
 };
 
 /// A template that is compiled into the agent and selected with `--template NAME` or by the agent's `--server`.
@@ -32,9 +33,10 @@ pub(crate) struct BuiltInTemplate {
     /// The template of the instructions for adding the server to its cluster manually.
     pub(crate) join_instructions: Option<&'static str>,
     /// Sets defaults for template variables from the server's own configuration, before the template is rendered.
-    pub(crate) set_defaults: fn(&Launch, &[Rendered], &mut Filler) -> Result<(), ExecError>,
+    pub(crate) set_defaults:
+        fn(&ServerCommandLine, &[RenderedConfigFile], &mut TemplateRenderer) -> Result<(), ExecError>,
     /// Merges the rendered template with the server's own configuration, and fails if they conflict.
-    pub(crate) configure: fn(&mut Start<'_>) -> Result<(), ExecError>,
+    pub(crate) configure: fn(&mut ConfigMergeContext<'_>) -> Result<(), ExecError>,
     /// Set if the server's directories can be read from its own configuration before the bootstrap decision is known.
     pub(crate) read_directories: Option<ReadDirectories>,
     /// Set if the template has a default data directory of its own.
@@ -42,7 +44,7 @@ pub(crate) struct BuiltInTemplate {
 }
 
 /// Reads the server's directories from its command and configuration, given the files that are not written yet.
-type ReadDirectories = fn(&Launch, &[Rendered]) -> Result<Directories, ExecError>;
+type ReadDirectories = fn(&ServerCommandLine, &[RenderedConfigFile]) -> Result<Directories, ExecError>;
 
 /// Chooses the data directory if there is no `--set data_dir`. Takes the directory named on the command line, this
 /// template's output file and all output files. Returns the directory and, optionally, a message for standard error.

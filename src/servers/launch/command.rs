@@ -11,7 +11,7 @@ use std::{
 
 use super::{
     error::ExecError,
-    setting::{Setting, refuse},
+    setting::{Setting, config_error},
 };
 
 const SHELLS: &[&str] = &["sh", "ash", "bash", "dash", "ksh", "zsh"];
@@ -22,16 +22,16 @@ const MAX_SCRIPT_BYTES: u64 = 64 * 1024;
 
 /// A command that is about to be started.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Launch {
-    pub(crate) words: Vec<OsString>,
+pub(crate) struct ServerCommandLine {
+    pub(crate) argv: Vec<OsString>,
     pub(crate) env: BTreeMap<OsString, OsString>,
     /// The names of the server's executable.
     pub(crate) programs: &'static [&'static str],
 }
 
-impl Launch {
+impl ServerCommandLine {
     pub(crate) fn into_command(self) -> Command {
-        let mut words = self.words.into_iter();
+        let mut words = self.argv.into_iter();
         let mut command = Command::new(words.next().unwrap_or_default());
         command.args(words).env_clear().envs(self.env);
         command
@@ -39,7 +39,7 @@ impl Launch {
 
     /// Returns true if the command line names the server's executable, not just a wrapper.
     pub(crate) fn names_server(&self) -> bool {
-        self.position(&self.expanded()).is_some()
+        self.program_index(&self.expanded_argv()).is_some()
     }
 
     /// Returns true if the server is not started through a script or container, so all of its settings are visible.
@@ -48,7 +48,7 @@ impl Launch {
     }
 
     pub(crate) fn is_in_container(&self) -> bool {
-        self.expanded()
+        self.expanded_argv()
             .iter()
             .take_while(|word| !self.is_program(word))
             .any(|word| CONTAINERS.contains(&file_name(word)) && !Path::new(word).is_dir())
@@ -56,15 +56,15 @@ impl Launch {
 
     /// Returns the wrapper command: the arguments that precede the server's executable.
     pub(crate) fn wrapper(&self) -> Vec<String> {
-        let mut words = self.expanded();
-        words.truncate(self.position(&words).unwrap_or(0));
+        let mut words = self.expanded_argv();
+        words.truncate(self.program_index(&words).unwrap_or(0));
         words
     }
 
     /// Returns the server's arguments. An unknown wrapper is assumed to forward its own arguments to the server.
     pub(crate) fn arguments(&self) -> Vec<String> {
-        let words = self.expanded();
-        let first = self.position(&words).unwrap_or(0) + 1;
+        let words = self.expanded_argv();
+        let first = self.program_index(&words).unwrap_or(0) + 1;
         words.into_iter().skip(first).collect()
     }
 
@@ -93,22 +93,22 @@ impl Launch {
     pub(crate) fn unset(&mut self, name: &str) {
         self.env.remove(OsStr::new(name));
         if self.is_direct() {
-            self.words.retain(|word| !word.to_string_lossy().starts_with(&format!("{name}=")));
+            self.argv.retain(|word| !word.to_string_lossy().starts_with(&format!("{name}=")));
         }
     }
 
     pub(crate) fn append(&mut self, word: impl Into<OsString>) {
         // The first word after `sh -c SCRIPT` becomes `$0`, which "$@" leaves out.
-        let last = self.inline_script().filter(|(at, _)| at + 1 == self.words.len());
+        let last = self.inline_script().filter(|(at, _)| at + 1 == self.argv.len());
         if last.is_some_and(|(_, script)| !script.contains("$0") && !script.contains("${0")) {
-            self.words.push("sh".into());
+            self.argv.push("sh".into());
         }
-        self.words.push(word.into());
+        self.argv.push(word.into());
     }
 
     /// Replaces the path `old` with `new` in the argument that contains it.
-    pub(crate) fn redirect(&mut self, old: &str, new: &Path) -> Result<(), ExecError> {
-        for word in self.words.iter_mut().rev() {
+    pub(crate) fn replace_path(&mut self, old: &str, new: &Path) -> Result<(), ExecError> {
+        for word in self.argv.iter_mut().rev() {
             let prefix = word.to_str().and_then(|word| word.strip_suffix(old));
             if let Some(prefix) =
                 prefix.filter(|it| it.is_empty() || it.starts_with('-') && it.ends_with('='))
@@ -118,7 +118,7 @@ impl Launch {
             }
         }
         let cause = format!("a shell script names {old}, so the server would not get the cluster settings");
-        Err(refuse(cause, "name the file on the command line and pass it on with \"$@\""))
+        Err(config_error(cause, "name the file on the command line and pass it on with \"$@\""))
     }
 
     /// Returns the text of the shell script that runs the server, without comment lines.
@@ -136,7 +136,7 @@ impl Launch {
         if self.script().is_none_or(|script| marks.iter().any(|mark| script.contains(mark))) {
             return Ok(());
         }
-        Err(refuse(
+        Err(config_error(
             "the shell script that runs it would drop the arguments with the cluster settings",
             "end the server's command in the script with \"$@\"",
         ))
@@ -144,8 +144,8 @@ impl Launch {
 
     /// Returns the path of the server's executable.
     pub(crate) fn executable(&self) -> Option<PathBuf> {
-        let words = self.expanded();
-        self.locate(&words[self.position(&words)?])
+        let words = self.expanded_argv();
+        self.locate(&words[self.program_index(&words)?])
     }
 
     fn locate(&self, program: &str) -> Option<PathBuf> {
@@ -156,8 +156,8 @@ impl Launch {
         dirs.map(|dir| dir.join(program)).find(|path| path.is_file())
     }
 
-    fn texts(&self) -> Vec<String> {
-        self.words.iter().map(|word| word.to_string_lossy().into_owned()).collect()
+    fn argv_strings(&self) -> Vec<String> {
+        self.argv.iter().map(|word| word.to_string_lossy().into_owned()).collect()
     }
 
     fn is_program(&self, word: &str) -> bool {
@@ -166,7 +166,7 @@ impl Launch {
 
     /// Returns the index of the server's executable in `words`. Skips users and directories with the same name, as in
     /// `sudo -u etcd`.
-    fn position(&self, words: &[String]) -> Option<usize> {
+    fn program_index(&self, words: &[String]) -> Option<usize> {
         (0..words.len()).find(|&at| {
             let previous = at.checked_sub(1).map_or("", |before| &words[before]);
             let is_value = ["-u", "-g", "-p"].contains(&previous)
@@ -179,7 +179,7 @@ impl Launch {
 
     /// Returns the argument index and the text of the script in `sh -c SCRIPT`.
     fn inline_script(&self) -> Option<(usize, String)> {
-        let words = self.texts();
+        let words = self.argv_strings();
         let shell = words.iter().position(|word| SHELLS.contains(&file_name(word)) || word == "su")?;
         let is_option = |word: &str| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
         // After `sh FILE`, a `-c` belongs to that file.
@@ -189,7 +189,7 @@ impl Launch {
     }
 
     fn script_file(&self) -> Option<String> {
-        let words = self.texts();
+        let words = self.argv_strings();
         let by_shell = SHELLS.contains(&file_name(words.first()?));
         let name = words.get(usize::from(by_shell)).filter(|_| !self.names_server())?;
         let path = if by_shell { name.into() } else { self.locate(name)? };
@@ -201,13 +201,13 @@ impl Launch {
     }
 
     /// Returns the command line, with any `sh -c` script replaced by the command in it that runs the server.
-    fn expanded(&self) -> Vec<String> {
-        let words = self.texts();
+    fn expanded_argv(&self) -> Vec<String> {
+        let words = self.argv_strings();
         let Some((at, script)) = self.inline_script() else { return words };
         let passed = words.get(at + 2..).unwrap_or_default();
         let script = script.replace("\\\n", " ");
         let commands = script.split(['\n', ';', '&', '|']).filter_map(shlex::split);
-        let command = commands.rev().find(|command| self.position(command).is_some());
+        let command = commands.rev().find(|command| self.program_index(command).is_some());
         let command = command.unwrap_or_else(|| vec!["$@".to_owned()]).into_iter().flat_map(|word| {
             if ["$@", "${@}", "$*"].contains(&word.as_str()) { passed.to_vec() } else { vec![word] }
         });

@@ -12,12 +12,12 @@ use std::{
 
 use rand::RngExt as _;
 
-use super::{error::ExecError, template::plain};
+use super::{error::ExecError, template::sanitize_name};
 use crate::{
-    choice::Choice as _,
+    choice::StringEnum as _,
     durable,
     node::{Endpoints, Epoch, NodeId},
-    servers::driver::{DataPlace, Driver},
+    servers::driver::{Driver, ServerDataDirs},
 };
 
 /// The file that stores the server's id. It is in the data directory, so a server that loses its data gets a new
@@ -27,22 +27,22 @@ const ID_FILE: &str = ".chronik-server-id";
 const ID_MODE: u32 = 0o644;
 /// The file that stores the start counter. It is in the data directory, so restoring a backup also restores an older
 /// counter.
-const STARTS_FILE: &str = ".chronik-server-starts";
+const START_COUNTER_FILE: &str = ".chronik-server-starts";
 /// The period after a start during which an unchanged data directory means that the start failed. After that, it
 /// suggests that the server ran and wrote elsewhere. This exposes a wrong `--attest` directory before a disk is lost.
-const FAILS_WITHIN: Duration = Duration::from_secs(600);
+const FAILED_START_WINDOW: Duration = Duration::from_secs(600);
 /// Directory entries that do not count as server data: the files of `exec`, and `lost+found` on a new file system.
-const NO_DATA: [&str; 5] = [
+const IGNORED_ENTRIES: [&str; 5] = [
     ID_FILE,
     ".chronik-server-id.chronik-agent",
-    STARTS_FILE,
+    START_COUNTER_FILE,
     ".chronik-server-starts.chronik-agent",
     "lost+found",
 ];
 
 /// The server state found in a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct DataDirInspection {
     /// The server's id, read from the directory or newly generated if there was none.
     pub(crate) server_id: String,
     /// True if the directory contains server data.
@@ -59,11 +59,11 @@ pub(crate) struct Found {
 #[derive(Debug)]
 pub(crate) enum DataDir {
     /// A directory in which `exec` keeps its own files for the server's id and start counter.
-    Plain {
+    Generic {
         /// The path of the data directory.
         dir: PathBuf,
         /// The files that `exec` generates, which do not count as server data if they are in the directory.
-        ours: Vec<PathBuf>,
+        generated: Vec<PathBuf>,
         /// The agent's name, used as the prefix of a new server id because some servers use that id as their name.
         name: String,
         /// The driver, if there is one.
@@ -72,29 +72,29 @@ pub(crate) enum DataDir {
         unwritten: bool,
     },
     /// A directory whose data the server's driver can read, so no id or counter file is stored in it.
-    Driven {
+    DriverInspected {
         /// The driver that reads the server's data.
         driver: Box<dyn Driver>,
         /// The server's data and log directories.
-        place: DataPlace,
+        dirs: ServerDataDirs,
         /// The placeholder id used while the server has no data. It changes as soon as anything is written to the
         /// directory.
-        blank: String,
+        placeholder_id: String,
     },
 }
 
 impl DataDir {
     /// Creates a data directory that `driver` inspects. `agent` is the local node id, which becomes part of the
     /// placeholder server id.
-    pub(crate) fn driven(driver: Box<dyn Driver>, place: DataPlace, agent: NodeId) -> Self {
-        let written = last_written(&driver.first_filled(&place)).unwrap_or_else(|_| new_id());
+    pub(crate) fn driver_inspected(driver: Box<dyn Driver>, place: ServerDataDirs, agent: NodeId) -> Self {
+        let written = empty_dir_stamp(&driver.first_filled(&place)).unwrap_or_else(|_| new_id());
         let blank = format!("{}:blank/{agent}-{written}", driver.kind().word());
-        Self::Driven { driver, place, blank }
+        Self::DriverInspected { driver, dirs: place, placeholder_id: blank }
     }
 
     /// Creates a data directory for a server whose data no driver can read. `ours` lists the files that `exec`
     /// generates, and `name` is the agent's name.
-    pub(crate) fn plain(
+    pub(crate) fn generic(
         driver: Option<Box<dyn Driver>>,
         dir: &Path,
         ours: &[PathBuf],
@@ -102,9 +102,9 @@ impl DataDir {
     ) -> Result<Self, ExecError> {
         // Check now, so that files that `exec` writes later are not mistaken for writes by the server.
         let unwritten = is_unwritten(dir).map_err(|error| cannot_use(dir, error))?;
-        Ok(Self::Plain {
+        Ok(Self::Generic {
             dir: dir.to_owned(),
-            ours: ours.to_owned(),
+            generated: ours.to_owned(),
             name: name.to_owned(),
             driver,
             unwritten,
@@ -112,17 +112,17 @@ impl DataDir {
     }
 
     /// Inspects the directory and returns the server's id and data state.
-    pub(crate) fn look(&self) -> Result<Found, ExecError> {
+    pub(crate) fn inspect(&self) -> Result<DataDirInspection, ExecError> {
         match self {
-            Self::Plain { dir, ours, name, unwritten, .. } => {
-                let found = look(dir, ours, name).map_err(|error| cannot_use(dir, error))?;
-                Ok(Found { unwritten: *unwritten && !found.has_state, ..found })
+            Self::Generic { dir, generated: ours, name, unwritten, .. } => {
+                let found = inspect_dir(dir, ours, name).map_err(|error| cannot_use(dir, error))?;
+                Ok(DataDirInspection { unwritten: *unwritten && !found.has_state, ..found })
             }
-            Self::Driven { driver, place, blank } => {
+            Self::DriverInspected { driver, dirs: place, placeholder_id: blank } => {
                 let identity = driver.look(place)?;
                 let has_state = identity.is_some();
                 let id = identity.as_ref().and_then(|identity| identity.server_id(driver.kind()));
-                Ok(Found {
+                Ok(DataDirInspection {
                     server_id: id.map_or_else(|| blank.clone(), |id| id.to_string()),
                     has_state,
                     group: identity.map(|identity| identity.group),
@@ -135,44 +135,47 @@ impl DataDir {
     }
 
     /// Returns true if this kind of server rejoins the cluster just by starting, even after it was removed.
-    pub(crate) fn takes_place_itself(&self) -> bool {
-        matches!(self, Self::Plain { driver: Some(driver), .. } if driver.kind().facts().takes_place_itself)
+    pub(crate) fn rejoins_on_start(&self) -> bool {
+        matches!(self, Self::Generic { driver: Some(driver), .. } if driver.kind().facts().takes_place_itself)
     }
 
     /// Returns what a server without data must still wait for before it may start alongside the servers at `others`, if
     /// anything.
-    pub(crate) async fn lacks(&self, others: &[Endpoints]) -> Option<String> {
+    pub(crate) async fn unmet_precondition(&self, others: &[Endpoints]) -> Option<String> {
         match self {
-            Self::Plain { driver: Some(driver), .. } => driver.lacks(others, unix_ms()).await,
-            Self::Plain { driver: None, .. } | Self::Driven { .. } => None,
+            Self::Generic { driver: Some(driver), .. } => driver.lacks(others, unix_ms()).await,
+            Self::Generic { driver: None, .. } | Self::DriverInspected { .. } => None,
         }
     }
 
     /// Returns the configuration files that need updated peer addresses, each with its new content. `voters` maps each
     /// voter's ordinal to its current endpoints.
-    pub(crate) fn readdressed(
+    pub(crate) fn updated_peer_configs(
         &self,
         configuration: &[PathBuf],
         voters: &BTreeMap<u16, Endpoints>,
     ) -> Result<Vec<(PathBuf, String)>, ExecError> {
         match self {
-            Self::Driven { driver, .. } => Ok(driver.readdressed(configuration, voters)?),
-            Self::Plain { .. } => Ok(Vec::new()),
+            Self::DriverInspected { driver, .. } => Ok(driver.readdressed(configuration, voters)?),
+            Self::Generic { .. } => Ok(Vec::new()),
         }
     }
 
     /// Inspects the directory again immediately before the server starts. Also increments the start counter, unless a
     /// driver reads the data, in which case there is no counter file.
-    pub(crate) fn begin(&self) -> Result<Found, ExecError> {
-        let Self::Plain { dir, .. } = self else {
+    pub(crate) fn record_start(&self) -> Result<DataDirInspection, ExecError> {
+        let Self::Generic { dir, .. } = self else {
             // A server without data has a placeholder id from `exec`, so this is the first start under that id.
-            let found = self.look()?;
-            return Ok(Found { starts: found.starts.or((!found.has_state).then_some(1)), ..found });
+            let found = self.inspect()?;
+            return Ok(DataDirInspection {
+                starts: found.starts.or((!found.has_state).then_some(1)),
+                ..found
+            });
         };
         // Write the counter before reporting it, so that a crash in between cannot make the data look like an old
         // backup.
-        let starts = count_start(dir).map_err(|error| cannot_use(dir, error))?;
-        Ok(Found { starts: Some(starts), ..self.look()? })
+        let starts = advance_start_counter(dir).map_err(|error| cannot_use(dir, error))?;
+        Ok(DataDirInspection { starts: Some(starts), ..self.inspect()? })
     }
 }
 
@@ -182,7 +185,11 @@ fn cannot_use(dir: &Path, error: io::Error) -> ExecError {
 
 /// Returns the directory given for the setting `what`, such as `data_dir`. Looks in the `--set` values, then for
 /// arguments such as `--data-dir DIR` or `data_dir=DIR`. Ignores a value that is still an unrendered template.
-pub(crate) fn named(command: &[OsString], set: &[(String, String)], what: &str) -> Option<PathBuf> {
+pub(crate) fn find_dir_setting(
+    command: &[OsString],
+    set: &[(String, String)],
+    what: &str,
+) -> Option<PathBuf> {
     let is_name = |name: &str| name.trim_start_matches('-').replace('-', "_") == what;
     let set = set.iter().find(|(key, _)| is_name(key)).map(|(_, value)| value.clone());
     let words: Vec<&str> = command.iter().filter_map(|word| word.to_str()).collect();
@@ -195,12 +202,12 @@ pub(crate) fn named(command: &[OsString], set: &[(String, String)], what: &str) 
 
 /// Creates `dir` and any missing parents with the owner of the nearest existing ancestor, so that a server that drops
 /// root privileges can write to it. An existing directory is left unchanged.
-pub(crate) fn make(dir: &Path) -> io::Result<()> {
+pub(crate) fn create_dir_inheriting_owner(dir: &Path) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
-    let above = above(dir);
-    make(above)?;
+    let above = parent_dir(dir);
+    create_dir_inheriting_owner(above)?;
     // Use mode 0700, because etcd warns about a data directory that other users can access.
     fs::DirBuilder::new().mode(0o700).create(dir)?;
     let (made, above) = (fs::metadata(dir)?, fs::metadata(above)?);
@@ -212,7 +219,7 @@ pub(crate) fn make(dir: &Path) -> io::Result<()> {
 }
 
 /// Returns the parent directory of `path`, or `.` if it has none.
-pub(crate) fn above(path: &Path) -> &Path {
+pub(crate) fn parent_dir(path: &Path) -> &Path {
     path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
@@ -221,8 +228,8 @@ pub(crate) fn above(path: &Path) -> &Path {
 ///
 /// # Errors
 /// Fails if the directory cannot be read or written.
-fn look(dir: &Path, ours: &[PathBuf], name: &str) -> io::Result<Found> {
-    make(dir)?;
+fn inspect_dir(dir: &Path, ours: &[PathBuf], name: &str) -> io::Result<DataDirInspection> {
+    create_dir_inheriting_owner(dir)?;
     let has_state = has_data(dir, ours)?;
     let file = dir.join(ID_FILE);
     let kept = match fs::read_to_string(&file) {
@@ -230,27 +237,27 @@ fn look(dir: &Path, ours: &[PathBuf], name: &str) -> io::Result<Found> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         Err(error) => return Err(error),
     };
-    let (starts, _) = read_starts(dir)?;
+    let (starts, _) = read_start_counter(dir)?;
     if !kept.is_empty() {
-        return Ok(Found { server_id: kept, has_state, group: None, starts, unwritten: false });
+        return Ok(DataDirInspection { server_id: kept, has_state, group: None, starts, unwritten: false });
     }
     let id = new_id();
-    let server_id = format!("{}-{}", plain(name), id.get(..8).unwrap_or(&id));
+    let server_id = format!("{}-{}", sanitize_name(name), id.get(..8).unwrap_or(&id));
     // Write atomically: a truncated id would identify a different server at the next start.
     durable::replace(&file, server_id.as_bytes(), ID_MODE)?;
-    Ok(Found { server_id, has_state, group: None, starts, unwritten: false })
+    Ok(DataDirInspection { server_id, has_state, group: None, starts, unwritten: false })
 }
 
 /// Returns true if `dir` contains anything that `exec` did not write. `ours` lists the output files of `exec`.
 pub(crate) fn has_data(dir: &Path, ours: &[PathBuf]) -> io::Result<bool> {
-    let place = |path: &PathBuf| Some(fs::canonicalize(above(path)).ok()?.join(path.file_name()?));
+    let place = |path: &PathBuf| Some(fs::canonicalize(parent_dir(path)).ok()?.join(path.file_name()?));
     let ours: Vec<PathBuf> = ours.iter().filter_map(place).collect();
-    holds_data(&fs::canonicalize(dir)?, &ours)
+    has_data_recursive(&fs::canonicalize(dir)?, &ours)
 }
 
 /// Returns true if `dir` contains anything other than the files of `exec` and the subdirectories that hold only such
 /// files.
-fn holds_data(dir: &Path, ours: &[PathBuf]) -> io::Result<bool> {
+fn has_data_recursive(dir: &Path, ours: &[PathBuf]) -> io::Result<bool> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let (path, name) = (entry.path(), entry.file_name());
@@ -258,9 +265,9 @@ fn holds_data(dir: &Path, ours: &[PathBuf]) -> io::Result<bool> {
         let begins_as = |ours: &PathBuf| {
             path.as_os_str().as_encoded_bytes().starts_with(ours.as_os_str().as_encoded_bytes())
         };
-        let is_ours = NO_DATA.iter().any(|known| name == *known) || ours.iter().any(begins_as);
+        let is_ours = IGNORED_ENTRIES.iter().any(|known| name == *known) || ours.iter().any(begins_as);
         let leads_to_ours = ours.iter().any(|ours| ours.starts_with(&path));
-        if !is_ours && (!leads_to_ours || holds_data(&path, ours)?) {
+        if !is_ours && (!leads_to_ours || has_data_recursive(&path, ours)?) {
             return Ok(true);
         }
     }
@@ -273,18 +280,18 @@ fn holds_data(dir: &Path, ours: &[PathBuf]) -> io::Result<bool> {
 ///
 /// # Errors
 /// Fails if the directory cannot be read or written.
-fn count_start(dir: &Path) -> io::Result<u64> {
-    let Epoch(number) = Epoch::next(read_starts(dir)?.0.map(Epoch), unix_ms());
-    let file = dir.join(STARTS_FILE);
+fn advance_start_counter(dir: &Path) -> io::Result<u64> {
+    let Epoch(number) = Epoch::next(read_start_counter(dir)?.0.map(Epoch), unix_ms());
+    let file = dir.join(START_COUNTER_FILE);
     durable::replace(&file, format!("{number}\n").as_bytes(), ID_MODE)?;
     // Append in place, which does not change the directory's modification time.
-    fs::OpenOptions::new().append(true).open(file)?.write_all(last_change(dir)?.as_bytes())?;
+    fs::OpenOptions::new().append(true).open(file)?.write_all(modification_stamp(dir)?.as_bytes())?;
     Ok(number)
 }
 
 /// Reads the start counter and the directory modification stamp that was recorded at the last start.
-fn read_starts(dir: &Path) -> io::Result<(Option<u64>, Option<String>)> {
-    let kept = match fs::read_to_string(dir.join(STARTS_FILE)) {
+fn read_start_counter(dir: &Path) -> io::Result<(Option<u64>, Option<String>)> {
+    let kept = match fs::read_to_string(dir.join(START_COUNTER_FILE)) {
         Ok(kept) => kept,
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         Err(error) => return Err(error),
@@ -295,9 +302,9 @@ fn read_starts(dir: &Path) -> io::Result<(Option<u64>, Option<String>)> {
 
 /// Returns true if the last start was recent and `dir` has not been modified since.
 fn is_unwritten(dir: &Path) -> io::Result<bool> {
-    let (Some(started), Some(left)) = read_starts(dir)? else { return Ok(false) };
-    let is_recent = Duration::from_millis(unix_ms().saturating_sub(started)) < FAILS_WITHIN;
-    Ok(is_recent && left == last_change(dir)?)
+    let (Some(started), Some(left)) = read_start_counter(dir)? else { return Ok(false) };
+    let is_recent = Duration::from_millis(unix_ms().saturating_sub(started)) < FAILED_START_WINDOW;
+    Ok(is_recent && left == modification_stamp(dir)?)
 }
 
 #[expect(clippy::disallowed_methods, reason = "a command at the edge, which nobody repeats with a seed")]
@@ -312,17 +319,17 @@ pub(crate) fn unix_ms() -> u64 {
 /// # Errors
 /// Fails if the directory cannot be created or read, or is not empty, since the stamp would miss writes to existing
 /// entries.
-fn last_written(dir: &Path) -> io::Result<String> {
-    make(dir)?;
+fn empty_dir_stamp(dir: &Path) -> io::Result<String> {
+    create_dir_inheriting_owner(dir)?;
     if fs::read_dir(dir)?.next().is_some() {
         return Err(io::ErrorKind::DirectoryNotEmpty.into());
     }
-    last_change(dir)
+    modification_stamp(dir)
 }
 
 /// Returns a stamp made of a directory's inode, creation time and modification time. It reflects changes to the
 /// directory's entries, not to their contents.
-fn last_change(dir: &Path) -> io::Result<String> {
+fn modification_stamp(dir: &Path) -> io::Result<String> {
     let found = fs::metadata(dir)?;
     // Not every file system records the creation time.
     let born = found.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
@@ -342,12 +349,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_names_its_data_directory_itself() {
+    fn finds_data_dir_in_arguments_and_set_values() {
         let found = |words: &[&str], set: &[(&str, &str)]| {
             let words: Vec<OsString> = words.iter().map(OsString::from).collect();
             let set: Vec<_> =
                 set.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-            named(&words, &set, "data_dir").map(|dir| dir.display().to_string())
+            find_dir_setting(&words, &set, "data_dir").map(|dir| dir.display().to_string())
         };
         let dir = Some("/data".to_owned());
         assert_eq!(found(&["etcd", "--data-dir", "/data"], &[]), dir);
@@ -359,26 +366,26 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_tells_whether_it_was_written_to_only_while_it_is_empty() {
+    fn stamp_detects_writes_and_requires_empty_directory() {
         let dir = std::env::temp_dir().join(format!("chronik-written-{}", std::process::id()));
         let data = dir.join("data");
-        make(&data).unwrap();
+        create_dir_inheriting_owner(&data).unwrap();
         fs::File::open(&data).unwrap().set_modified(UNIX_EPOCH).unwrap();
-        let first = last_written(&data).unwrap();
-        assert_eq!(last_written(&data).unwrap(), first);
+        let first = empty_dir_stamp(&data).unwrap();
+        assert_eq!(empty_dir_stamp(&data).unwrap(), first);
         fs::create_dir(data.join("member")).unwrap();
-        assert!(last_written(&data).is_err(), "what is written into `member` does not change `data`");
+        assert!(empty_dir_stamp(&data).is_err(), "what is written into `member` does not change `data`");
         fs::remove_dir(data.join("member")).unwrap();
-        assert_ne!(last_written(&data).unwrap(), first);
+        assert_ne!(empty_dir_stamp(&data).unwrap(), first);
         fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
-    fn a_directory_holds_data_unless_there_are_only_our_files() {
+    fn generated_files_do_not_count_as_data() {
         let dir = std::env::temp_dir().join(format!("chronik-ours-{}", std::process::id()));
-        make(&dir.join("own")).unwrap();
+        create_dir_inheriting_owner(&dir.join("own")).unwrap();
         let ours = [dir.join("own/its.conf")];
-        let has_state = || look(&dir, &ours, "box").unwrap().has_state;
+        let has_state = || inspect_dir(&dir, &ours, "box").unwrap().has_state;
         assert!(!has_state());
         for name in ["its.conf", "its.conf-7.tmp"] {
             fs::write(dir.join("own").join(name), "").unwrap();
@@ -390,24 +397,24 @@ mod tests {
     }
 
     #[test]
-    fn a_name_alone_lies_in_the_present_directory() {
-        assert_eq!(above(Path::new("sentinel.conf")), Path::new("."));
-        assert!(make(above(Path::new("sentinel.conf"))).is_ok());
-        assert_eq!(above(Path::new("/data/sentinel.conf")), Path::new("/data"));
+    fn parent_of_bare_file_name_is_current_directory() {
+        assert_eq!(parent_dir(Path::new("sentinel.conf")), Path::new("."));
+        assert!(create_dir_inheriting_owner(parent_dir(Path::new("sentinel.conf"))).is_ok());
+        assert_eq!(parent_dir(Path::new("/data/sentinel.conf")), Path::new("/data"));
     }
 
     #[test]
-    fn a_directory_that_is_made_is_nobody_elses_business() {
+    fn new_data_dir_is_private_and_keeps_id_and_start_counter() {
         let dir = std::env::temp_dir().join(format!("chronik-data-{}", std::process::id()));
-        let found = look(&dir.join("server"), &[], "box").unwrap();
+        let found = inspect_dir(&dir.join("server"), &[], "box").unwrap();
         assert!(!found.has_state);
         assert_eq!(fs::metadata(dir.join("server")).unwrap().permissions().mode() & 0o777, 0o700);
-        assert_eq!(look(&dir.join("server"), &[], "box").unwrap(), found, "the same server");
-        let first = count_start(&dir.join("server")).unwrap();
-        let second = count_start(&dir.join("server")).unwrap();
+        assert_eq!(inspect_dir(&dir.join("server"), &[], "box").unwrap(), found, "the same server");
+        let first = advance_start_counter(&dir.join("server")).unwrap();
+        let second = advance_start_counter(&dir.join("server")).unwrap();
         assert!(first < second);
-        let counted = Found { starts: Some(second), ..found };
-        assert_eq!(look(&dir.join("server"), &[], "box").unwrap(), counted, "no data yet");
+        let counted = DataDirInspection { starts: Some(second), ..found };
+        assert_eq!(inspect_dir(&dir.join("server"), &[], "box").unwrap(), counted, "no data yet");
         fs::remove_dir_all(dir).unwrap();
     }
 }

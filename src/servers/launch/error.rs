@@ -3,7 +3,7 @@
 use std::{ffi::OsString, io, path::PathBuf};
 
 use super::template::TemplateError;
-use crate::servers::{driver::DataError, fault::AskError};
+use crate::servers::{driver::DataError, fault::ServerRequestError};
 
 /// An error that prevents `exec` from starting the server.
 #[derive(Debug, thiserror::Error)]
@@ -19,7 +19,7 @@ pub enum ExecError {
     Data(#[from] DataError),
     /// The file containing the server's admin credential is unreadable or invalid.
     #[error(transparent)]
-    Secret(#[from] AskError),
+    Secret(#[from] ServerRequestError),
     /// A file cannot be read or written.
     #[error("{what} {}: {error}", path.display())]
     File {

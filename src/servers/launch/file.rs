@@ -12,22 +12,22 @@ use chronik_providers::text;
 use super::{
     data_dir,
     error::ExecError,
-    setting::{refuse, resolve},
+    setting::{config_error, resolve},
 };
 
 /// Size limit of a template or a server's configuration file. Large NATS files with preloaded accounts take a few MiB.
-pub(crate) const LIMIT: usize = 8 << 20;
+pub(crate) const MAX_CONFIG_FILE_BYTES: usize = 8 << 20;
 
 /// A rendered configuration file that is waiting to be written.
 #[derive(Debug)]
-pub(crate) struct Rendered {
+pub(crate) struct RenderedConfigFile {
     pub(crate) path: PathBuf,
     pub(crate) text: String,
     /// True if the file may contain secrets, so its permissions must be restricted.
     pub(crate) is_private: bool,
 }
 
-impl Rendered {
+impl RenderedConfigFile {
     pub(crate) fn private(path: PathBuf, text: String) -> Self {
         Self { path, text, is_private: true }
     }
@@ -36,8 +36,8 @@ impl Rendered {
     /// never be written again once the server has data.
     pub(crate) fn write(&self) -> Result<(), ExecError> {
         let write = || {
-            let dir = data_dir::above(&self.path);
-            data_dir::make(dir)?;
+            let dir = data_dir::parent_dir(&self.path);
+            data_dir::create_dir_inheriting_owner(dir)?;
             let is_new = !self.path.exists();
             let mode = if self.is_private { 0o600 } else { 0o666 };
             let mut file =
@@ -60,34 +60,34 @@ impl Rendered {
             file.write_all(self.text.as_bytes())?;
             if found.is_file() { file.sync_all() } else { Ok(()) }
         };
-        write().map_err(at("cannot write", &self.path))
+        write().map_err(map_file_error("cannot write", &self.path))
     }
 }
 
 /// Reads a configuration file as it will be once `pending` is written. Invalid UTF-8 is tolerated in comment lines only.
-pub(crate) fn read(path: &Path, pending: &[Rendered]) -> Result<String, ExecError> {
+pub(crate) fn read(path: &Path, pending: &[RenderedConfigFile]) -> Result<String, ExecError> {
     if let Some(file) = pending.iter().find(|file| resolve(&file.path) == resolve(path)) {
         return Ok(file.text.clone());
     }
     // Not transcoded, because the server reads the same bytes.
-    let bytes = text::read_bytes(path, LIMIT).map_err(at("cannot read", path))?;
+    let bytes = text::read_bytes(path, MAX_CONFIG_FILE_BYTES).map_err(map_file_error("cannot read", path))?;
     let is_invalid = |line: &[u8]| str::from_utf8(line).is_err() && !line.trim_ascii().starts_with(b"#");
     if bytes.contains(&0) || bytes.split(|byte| *byte == b'\n').any(is_invalid) {
-        return Err(refuse(format!("{} is not UTF-8 text", path.display()), "save it as UTF-8"));
+        return Err(config_error(format!("{} is not UTF-8 text", path.display()), "save it as UTF-8"));
     }
     Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
 }
 
 /// Reads an `--output` file from an earlier start. The server owns it by now, so an unreadable or oversized one counts as empty.
 pub(crate) fn read_previous(path: &Path) -> String {
-    String::from_utf8_lossy(&text::read_bytes(path, LIMIT).unwrap_or_default()).into_owned()
+    String::from_utf8_lossy(&text::read_bytes(path, MAX_CONFIG_FILE_BYTES).unwrap_or_default()).into_owned()
 }
 
 /// Returns the files that match a glob pattern, in alphabetical order.
-pub(crate) fn matching(pattern: &str) -> Vec<PathBuf> {
+pub(crate) fn glob_files(pattern: &str) -> Vec<PathBuf> {
     glob::glob(pattern).into_iter().flatten().flatten().filter(|path| path.is_file()).collect()
 }
 
-pub(crate) fn at(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ExecError {
+pub(crate) fn map_file_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ExecError {
     move |error| ExecError::File { what, path: path.to_owned(), error }
 }

@@ -36,7 +36,7 @@ impl Setting {
         if !self.is_literal() || self.value == expected {
             return Ok(());
         }
-        Err(refuse(format!("{self}, but the agent expects {expected:?}"), "remove the setting"))
+        Err(config_error(format!("{self}, but the agent expects {expected:?}"), "remove the setting"))
     }
 
     /// Fails if the setting's port differs from `port`, which the agent advertises for `endpoint`.
@@ -47,7 +47,10 @@ impl Setting {
             return Ok(());
         }
         let fix = format!("remove the setting, or start the agent with --endpoint {endpoint}=:PORT");
-        Err(refuse(format!("{} has port {found}, but the agent announces port {port}", self.origin), &fix))
+        Err(config_error(
+            format!("{} has port {found}, but the agent announces port {port}", self.origin),
+            &fix,
+        ))
     }
 
     /// Fails if the setting differs from the secret `expected`. The error reveals neither value.
@@ -56,13 +59,16 @@ impl Setting {
             return Ok(());
         }
         let cause = format!("{} differs from the agent's --server-secret-file", self.origin);
-        Err(refuse(cause, "remove the setting, or put the same value in that file"))
+        Err(config_error(cause, "remove the setting, or put the same value in that file"))
     }
 
     /// Returns the error for a setting that would override the agreed membership. Omits the value, which may contain
     /// credentials.
     pub(crate) fn overrides_membership(&self) -> ExecError {
-        refuse(format!("{} would override the membership that the agents decided", self.origin), "remove it")
+        config_error(
+            format!("{} would override the membership that the agents decided", self.origin),
+            "remove it",
+        )
     }
 }
 
@@ -73,7 +79,7 @@ impl fmt::Display for Setting {
 }
 
 /// Builds a configuration error from a cause and a fix. It results in exit code 64.
-pub(crate) fn refuse(cause: impl fmt::Display, fix: &str) -> ExecError {
+pub(crate) fn config_error(cause: impl fmt::Display, fix: &str) -> ExecError {
     // The public variant holds a static string, and the process exits after printing it.
     ExecError::Usage(format!("cannot start the server: {cause}; {fix}").leak())
 }

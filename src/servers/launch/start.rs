@@ -3,23 +3,23 @@
 use std::path::{Path, PathBuf};
 
 use super::{
-    command::Launch,
+    command::ServerCommandLine,
     error::ExecError,
-    file::{self, Rendered},
-    setting::{Setting, refuse, resolve},
-    template::Filler,
+    file::{self, RenderedConfigFile},
+    setting::{Setting, config_error, resolve},
+    template::TemplateRenderer,
 };
 
 /// The data directory whose state is reported to the agent.
 #[derive(Debug, Clone)]
-pub(crate) struct Attested {
+pub(crate) struct ReportedDataDir {
     pub(crate) dir: PathBuf,
     /// True if a driver reads the data at fixed paths, so the server must use exactly this directory. Otherwise a
     /// subdirectory is accepted too.
     pub(crate) is_exact: bool,
 }
 
-impl Attested {
+impl ReportedDataDir {
     /// Rejects a data directory setting that points outside the reported directory, where the agent would not notice
     /// data loss.
     pub(crate) fn check(&self, setting: &Setting) -> Result<(), ExecError> {
@@ -28,15 +28,15 @@ impl Attested {
             return Ok(());
         }
         let cause = format!("{setting}, but the attested data directory is {}", self.dir.display());
-        Err(refuse(cause, "make --attest and that setting name the same directory"))
+        Err(config_error(cause, "make --attest and that setting name the same directory"))
     }
 }
 
 /// The working state for applying one built-in template. Nothing is written until all templates have been accepted.
-pub(crate) struct Start<'a> {
-    pub(crate) launch: &'a mut Launch,
-    pub(crate) filler: &'a Filler,
-    pub(crate) attested: Option<&'a Attested>,
+pub(crate) struct ConfigMergeContext<'a> {
+    pub(crate) launch: &'a mut ServerCommandLine,
+    pub(crate) renderer: &'a TemplateRenderer,
+    pub(crate) reported_dir: Option<&'a ReportedDataDir>,
     pub(crate) has_data: bool,
     /// The path of the generated file; empty for etcd, whose template gives flags.
     pub(crate) path: &'a Path,
@@ -45,19 +45,19 @@ pub(crate) struct Start<'a> {
     /// True if the server now maintains the generated file, so `text` was read from that file and is not written back.
     pub(crate) is_kept: bool,
     /// The other files to write.
-    pub(crate) files: &'a mut Vec<Rendered>,
+    pub(crate) files: &'a mut Vec<RenderedConfigFile>,
     /// Messages for standard error.
     pub(crate) notes: &'a mut Vec<String>,
 }
 
-impl Start<'_> {
+impl ConfigMergeContext<'_> {
     /// Evaluates a template expression.
-    pub(crate) fn value(&self, expression: &str) -> Result<String, ExecError> {
-        Ok(self.filler.fill("the server's configuration", &format!("{{{{ {expression} }}}}"))?)
+    pub(crate) fn evaluate(&self, expression: &str) -> Result<String, ExecError> {
+        Ok(self.renderer.render("the server's configuration", &format!("{{{{ {expression} }}}}"))?)
     }
 
     pub(crate) fn check_data_dir(&self, setting: &Setting) -> Result<(), ExecError> {
-        let attested = self.attested.filter(|_| !self.launch.is_in_container());
+        let attested = self.reported_dir.filter(|_| !self.launch.is_in_container());
         attested.map_or(Ok(()), |attested| attested.check(setting))
     }
 
@@ -90,6 +90,6 @@ impl Start<'_> {
         let path = self.path.display();
         self.notes
             .push(format!("{file} is merged into {path} only until the server has data; then edit {path}"));
-        self.launch.redirect(file, self.path)
+        self.launch.replace_path(file, self.path)
     }
 }

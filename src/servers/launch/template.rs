@@ -42,20 +42,20 @@ pub enum TemplateError {
 
 /// A template renderer, with variables taken from the bootstrap decision.
 #[derive(Debug, Clone)]
-pub(crate) struct Filler {
+pub(crate) struct TemplateRenderer {
     environment: Environment<'static>,
     values: Map<String, Json>,
-    known: String,
+    variable_names: String,
     decision: String,
     /// True if the local server is already listed as a voter or member.
     is_member: bool,
     /// True if the local server is recovering as the cluster's only member, with its existing data.
-    recovers: bool,
+    is_recovering: bool,
     /// The founders' node ids, comma-separated as for `--founders`.
     founders: String,
 }
 
-impl Filler {
+impl TemplateRenderer {
     /// Creates a renderer whose variables are the `/v1/bootstrap` response, the `/v1/self` response as `node`, and the
     /// `--set` values.
     pub(crate) fn new(bootstrap: Json, node: Json, set: &[(String, String)]) -> Self {
@@ -66,7 +66,7 @@ impl Filler {
         let founders: Vec<&str> = founders.filter_map(|founder| founder["id"].as_str()).collect();
         let founders = founders.join(",");
         let (mut bootstrap, node) = (without_nulls(bootstrap), without_nulls(node));
-        take_place(&mut bootstrap, &node);
+        substitute_own_founder_id(&mut bootstrap, &node);
         let mut unsafe_texts = BTreeSet::new();
         [&bootstrap, &node].into_iter().for_each(|answer| collect_unsafe(answer, &mut unsafe_texts));
         let mut values = match bootstrap {
@@ -84,12 +84,12 @@ impl Filler {
         let known: Vec<&str> = values.keys().map(String::as_str).collect();
         let known = known.join(", ");
         Self {
-            environment: environment(unsafe_texts),
+            environment: build_environment(unsafe_texts),
             values,
-            known,
+            variable_names: known,
             decision,
             is_member,
-            recovers,
+            is_recovering: recovers,
             founders,
         }
     }
@@ -100,28 +100,32 @@ impl Filler {
     }
 
     /// Returns true if the decision is `join` and the local server has not been added to the cluster yet.
-    pub(crate) fn is_to_be_admitted(&self) -> bool {
+    pub(crate) fn needs_admission(&self) -> bool {
         self.decision == "join" && !self.is_member
     }
 
     /// Returns true if the local server is recovering from quorum loss as the cluster's only member.
-    pub(crate) fn recovers(&self) -> bool {
-        self.recovers
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.is_recovering
     }
 
     /// Renders the template `text`. `place` names its origin in error messages.
-    pub(crate) fn fill(&self, place: &str, text: &str) -> Result<String, TemplateError> {
+    pub(crate) fn render(&self, place: &str, text: &str) -> Result<String, TemplateError> {
         self.environment
             .render_str(text, Value::from(Serde(&self.values)))
-            .map_err(|error| self.explain(place, text, &error))
+            .map_err(|error| self.convert_error(place, text, &error))
     }
 
-    fn explain(&self, place: &str, text: &str, error: &Error) -> TemplateError {
+    fn convert_error(&self, place: &str, text: &str, error: &Error) -> TemplateError {
         let place = place.to_owned();
         let line = error.line().unwrap_or(1);
         if error.kind() == ErrorKind::UndefinedError {
-            let name = error.range().and_then(|range| whole(text, range)).unwrap_or("something").to_owned();
-            let (decision, known) = (self.decision.clone(), self.known.clone());
+            let name = error
+                .range()
+                .and_then(|range| full_expression(text, range))
+                .unwrap_or("something")
+                .to_owned();
+            let (decision, known) = (self.decision.clone(), self.variable_names.clone());
             return TemplateError::Undefined { place, line, name, decision, known };
         }
         let mut problem = error.detail().map_or_else(|| error.kind().to_string(), str::to_owned);
@@ -137,7 +141,7 @@ impl Filler {
 }
 
 /// Returns the expression in `range`, extended to include the preceding name if it starts with `[` or `.`.
-fn whole(text: &str, range: Range<usize>) -> Option<&str> {
+fn full_expression(text: &str, range: Range<usize>) -> Option<&str> {
     let before = text.get(..range.start)?;
     let name = before.rfind(|char: char| !char.is_ascii_alphanumeric() && char != '_').map_or(0, |at| at + 1);
     let begins = if text.get(range.clone())?.starts_with(['[', '.']) { name } else { range.start };
@@ -146,7 +150,7 @@ fn whole(text: &str, range: Range<usize>) -> Option<&str> {
 
 /// Sets the id in this node's founder entry to its current node id. The initial configuration keeps the original ids,
 /// which differ if a new agent has taken over a founder's data.
-fn take_place(bootstrap: &mut Json, node: &Json) {
+fn substitute_own_founder_id(bootstrap: &mut Json, node: &Json) {
     let me = bootstrap["me"].clone();
     let founders = bootstrap.get_mut("founders").and_then(Json::as_array_mut);
     let mine = founders.into_iter().flatten().find(|founder| founder["ordinal"] == me["ordinal"]);
@@ -171,7 +175,7 @@ fn without_nulls(value: Json) -> Json {
 /// configuration. Remote nodes control these strings, so they could be used for injection.
 fn collect_unsafe(answer: &Json, found: &mut BTreeSet<String>) {
     match answer {
-        Json::String(text) if !text.chars().all(is_harmless) => {
+        Json::String(text) if !text.chars().all(is_safe_char) => {
             found.insert(text.clone());
         }
         Json::Array(items) => items.iter().for_each(|item| collect_unsafe(item, found)),
@@ -182,40 +186,42 @@ fn collect_unsafe(answer: &Json, found: &mut BTreeSet<String>) {
 
 /// Returns true if the character cannot be used for injection into a configuration file, list or shell command. Spaces
 /// are allowed because names may contain them.
-fn is_harmless(char: char) -> bool {
+fn is_safe_char(char: char) -> bool {
     char.is_alphanumeric() || " -_.:/@+%[]".contains(char)
 }
 
-fn environment(unsafe_texts: BTreeSet<String>) -> Environment<'static> {
+fn build_environment(unsafe_texts: BTreeSet<String>) -> Environment<'static> {
     let mut environment = Environment::new();
     environment.set_formatter(move |out, state, value| {
         let is_safe = value.is_safe() || !value.as_str().is_some_and(|text| unsafe_texts.contains(text));
         if is_safe {
             return minijinja::escape_formatter(out, state, value);
         }
-        Err(wrong(format!(
+        Err(invalid_operation(format!(
             "{value:?} has characters that could add something to a configuration: append `| tojson` if the output is \
              JSON, TOML or YAML, or give that server's agent another --node-name"
         )))
     });
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     environment.set_debug(true);
-    environment.add_function("fail", |message: String| Err::<Value, Error>(wrong(message)));
+    environment.add_function("fail", |message: String| Err::<Value, Error>(invalid_operation(message)));
     environment.add_function("endpoint", endpoint);
-    environment.add_function("host", |address: String| part(&address).map(|(host, _)| host.to_owned()));
-    environment.add_function("port", |address: String| part(&address).map(|(_, port)| port.to_owned()));
+    environment
+        .add_function("host", |address: String| split_host_port(&address).map(|(host, _)| host.to_owned()));
+    environment
+        .add_function("port", |address: String| split_host_port(&address).map(|(_, port)| port.to_owned()));
     environment.add_function("hex", |number: u64| format!("{number:x}"));
     environment.add_function("unique_names", unique_names);
     environment.add_function("own_name", own_name);
     environment
 }
 
-fn wrong(message: impl Into<String>) -> Error {
+fn invalid_operation(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::InvalidOperation, message.into())
 }
 
-fn part(address: &str) -> Result<(&str, &str), Error> {
-    address.rsplit_once(':').ok_or_else(|| wrong(format!("{address:?} is not a valid HOST:PORT")))
+fn split_host_port(address: &str) -> Result<(&str, &str), Error> {
+    address.rsplit_once(':').ok_or_else(|| invalid_operation(format!("{address:?} is not a valid HOST:PORT")))
 }
 
 /// Returns the server's address for the first of the endpoint `names` that it has.
@@ -230,7 +236,7 @@ fn endpoint(server: Value, names: Rest<String>) -> Result<Value, Error> {
     let name = label(&server)?;
     let wanted = names.join("` or `");
     let flag = names.first().map_or("raft", String::as_str);
-    Err(wrong(format!(
+    Err(invalid_operation(format!(
         "{name} has no endpoint `{wanted}`: start its agent with --endpoint {flag}=[HOST]:PORT"
     )))
 }
@@ -243,7 +249,7 @@ fn label(server: &Value) -> Result<String, Error> {
 }
 
 /// Sanitises a name for use in a `NAME=URL,…` list by replacing special characters with `-`.
-pub(crate) fn plain(name: &str) -> String {
+pub(crate) fn sanitize_name(name: &str) -> String {
     let keep = |char: char| if char.is_ascii_alphanumeric() || "-_.".contains(char) { char } else { '-' };
     name.chars().map(keep).collect()
 }
@@ -252,7 +258,7 @@ pub(crate) fn plain(name: &str) -> String {
 /// suffix. All nodes have the same list, so they get the same result.
 fn unique_names(servers: Vec<Value>) -> Result<Vec<Value>, Error> {
     let names: Vec<String> =
-        servers.iter().map(|server| Ok(plain(&label(server)?))).collect::<Result<_, Error>>()?;
+        servers.iter().map(|server| Ok(sanitize_name(&label(server)?))).collect::<Result<_, Error>>()?;
     let unique = names.iter().collect::<BTreeSet<_>>().len() == names.len();
     let named = (1..).zip(names).zip(servers).map(|((number, name), server): ((usize, String), Value)| {
         let name = if unique { name } else { format!("{name}-{number}") };
@@ -263,7 +269,7 @@ fn unique_names(servers: Vec<Value>) -> Result<Vec<Value>, Error> {
 
 /// Returns a name for a joining server that differs from the names of `peers`.
 fn own_name(peers: Vec<Value>, node: Value) -> Result<String, Error> {
-    let name = plain(&label(&node)?);
+    let name = sanitize_name(&label(&node)?);
     let taken =
         peers.iter().any(|peer| peer.get_attr("name").is_ok_and(|other| other.as_str() == Some(&name)));
     if !taken {
@@ -287,20 +293,20 @@ mod tests {
                "endpoints": {"peer": endpoint(2380), "kafka": endpoint(9092), "wal": endpoint(9291), "raft": endpoint(5001)}})
     }
 
-    fn filler(decision: &str, me: u16, set: &[(&str, &str)]) -> Filler {
+    fn filler(decision: &str, me: u16, set: &[(&str, &str)]) -> TemplateRenderer {
         let servers = json!([server(1, "box"), server(2, "box"), server(3, "b,c=d")]);
         let ordinal = (me < 4).then_some(me);
         let bootstrap = json!({"decision": decision, "cluster_id": "c1", "established": false,
             "me": {"founder": me < 4, "voter": me < 4, "ordinal": ordinal}, "founders": servers, "voters": servers});
         let set: Vec<_> = set.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        Filler::new(bootstrap, server(me, "box"), &set)
+        TemplateRenderer::new(bootstrap, server(me, "box"), &set)
     }
 
     #[test]
-    fn etcd_gets_the_same_members_under_unique_names() {
+    fn etcd_template_lists_members_under_unique_names() {
         let text = include_str!("../etcd/templates/etcd.args");
         assert_eq!(
-            filler("bootstrap", 2, &[]).fill("etcd", text).unwrap(),
+            filler("bootstrap", 2, &[]).render("etcd", text).unwrap(),
             "--name=box-2\n--initial-advertise-peer-urls=http://10.0.0.2:2380\n\
              --initial-cluster=box-1=http://10.0.0.1:2380,box-2=http://10.0.0.2:2380,b-c-d-3=http://10.0.0.3:2380\n\
              --initial-cluster-token=c1\n--initial-cluster-state=new"
@@ -308,12 +314,12 @@ mod tests {
         let mut bootstrap = json!({"decision": "resume", "cluster_id": "c1", "established": true, "recover": true,
             "me": {"founder": true, "voter": true}, "founders": [], "voters": [server(1, "box")]});
         let fill = |bootstrap: &Json| {
-            Filler::new(bootstrap.clone(), server(1, "box"), &[]).fill("etcd", text).unwrap()
+            TemplateRenderer::new(bootstrap.clone(), server(1, "box"), &[]).render("etcd", text).unwrap()
         };
         assert!(fill(&bootstrap).ends_with("--initial-cluster-state=existing\n--force-new-cluster"));
         bootstrap["recover"] = false.into();
         assert!(fill(&bootstrap).ends_with("--initial-cluster-state=existing"));
-        let joined = filler("join", 4, &[("scheme", "https")]).fill("etcd", text).unwrap();
+        let joined = filler("join", 4, &[("scheme", "https")]).render("etcd", text).unwrap();
         assert!(joined.starts_with("--name=box\n"), "{joined}");
         assert!(joined.contains("b-c-d-3=https://10.0.0.3:2380,box=https://10.0.0.4:2380\n"), "{joined}");
         assert!(joined.ends_with("--initial-cluster-state=existing"), "{joined}");
@@ -321,15 +327,16 @@ mod tests {
 
     /// Without the id substitution, the server's own entry would appear twice or not at all.
     #[test]
-    fn a_new_agent_beside_the_data_of_a_founder_stands_in_its_place() {
+    fn new_agent_with_founder_data_renders_as_that_founder() {
         let mut anew = server(2, "b");
         anew["id"] = "id-9".into();
         let servers = json!([server(1, "a"), server(2, "b"), server(3, "c")]);
         let bootstrap = json!({"decision": "bootstrap", "cluster_id": "c1", "founders": servers, "voters": servers,
             "me": {"founder": true, "voter": true, "ordinal": 2}});
         let set = [("data_dir".to_owned(), "/data".to_owned())];
-        let fill =
-            |node: &Json, text| Filler::new(bootstrap.clone(), node.clone(), &set).fill("a template", text);
+        let fill = |node: &Json, text| {
+            TemplateRenderer::new(bootstrap.clone(), node.clone(), &set).render("a template", text)
+        };
         for text in
             [include_str!("../etcd/templates/etcd.args"), include_str!("../chronik/templates/chronik.toml")]
         {
@@ -338,9 +345,9 @@ mod tests {
     }
 
     #[test]
-    fn chronik_gets_its_file() {
+    fn chronik_template_renders_expected_config() {
         let text = include_str!("../chronik/templates/chronik.toml");
-        let file = filler("bootstrap", 2, &[("data_dir", "/data")]).fill("chronik", text).unwrap();
+        let file = filler("bootstrap", 2, &[("data_dir", "/data")]).render("chronik", text).unwrap();
         let file: toml::Table = file.parse().unwrap();
         let peer = |number: u16| {
             format!(
@@ -360,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn nats_gets_routes_to_all_and_the_user_of_its_agent() {
+    fn nats_template_has_all_routes_and_agent_user() {
         let text = include_str!("../nats/templates/nats.conf");
         let server = |number: u16| {
             let addr = |port: u16| format!("10.0.0.{number}:{port}");
@@ -372,7 +379,7 @@ mod tests {
             let bootstrap =
                 json!({"decision": decision, "cluster_id": "c1", "founders": servers, "voters": servers});
             let set = [("data_dir".to_owned(), "/data".to_owned())];
-            Filler::new(bootstrap, server(me), &set).fill("nats", text)
+            TemplateRenderer::new(bootstrap, server(me), &set).render("nats", text)
         };
         let file = fill("bootstrap", 2, &[1, 2]).unwrap();
         for line in [
@@ -391,34 +398,35 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_joins_chronik_needs_a_number() {
+    fn joining_chronik_server_requires_node_id() {
         let text = include_str!("../chronik/templates/chronik.toml");
-        let error = filler("join", 4, &[]).fill("chronik", text).unwrap_err().to_string();
+        let error = filler("join", 4, &[]).render("chronik", text).unwrap_err().to_string();
         assert!(error.contains("they add it and assign one, or pass --set node_id=N"), "{error}");
-        let file = filler("join", 4, &[("node_id", "4")]).fill("chronik", text).unwrap();
+        let file = filler("join", 4, &[("node_id", "4")]).render("chronik", text).unwrap();
         assert!(file.contains("node_id = 4\n") && file.contains("[[peers]]\nid = 4\n"), "{file}");
         let remark = include_str!("../chronik/templates/chronik.join");
-        let remark = filler("join", 4, &[("node_id", "4")]).fill("chronik", remark).unwrap();
+        let remark = filler("join", 4, &[("node_id", "4")]).render("chronik", remark).unwrap();
         assert!(remark.contains("10.0.0.1:10001, 10.0.0.2:10002, 10.0.0.3:10003"), "{remark}");
         assert!(remark.contains(r#"-d '{"node_id":4,"kafka_addr":"10.0.0.4:9092","#), "{remark}");
     }
 
     /// With only itself in the member list, a joining server would form a separate cluster.
     #[test]
-    fn a_server_that_joins_needs_one_that_it_could_ask() {
+    fn joining_server_requires_known_voter() {
         let bootstrap = json!({"decision": "join", "cluster_id": "c1", "established": true,
             "me": {"founder": false, "voter": false, "ordinal": null}, "founders": [], "voters": []});
-        let filler = Filler::new(bootstrap, server(4, "box"), &[("node_id".to_owned(), "4".to_owned())]);
+        let filler =
+            TemplateRenderer::new(bootstrap, server(4, "box"), &[("node_id".to_owned(), "4".to_owned())]);
         for template in
             [include_str!("../etcd/templates/etcd.args"), include_str!("../chronik/templates/chronik.toml")]
         {
-            let error = filler.fill("a template", template).unwrap_err().to_string();
+            let error = filler.render("a template", template).unwrap_err().to_string();
             assert!(error.contains("no voter is known: report the voters with"), "{error}");
         }
     }
 
     #[test]
-    fn what_is_missing_is_named() {
+    fn error_names_undefined_variable_or_endpoint() {
         let filler = filler("join", 4, &[]);
         for (text, expected) in [
             (
@@ -433,7 +441,7 @@ mod tests {
             ),
             ("{{ decision", "argument 1, line 1: "),
         ] {
-            let error = filler.fill("argument 1", text).unwrap_err().to_string();
+            let error = filler.render("argument 1", text).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{error}");
         }
     }

@@ -2,20 +2,20 @@
 
 use std::path::{Path, PathBuf};
 
-use super::config_parser::Outline;
+use super::config_parser::NatsConfigOutline;
 use crate::servers::launch::{
     error::ExecError,
-    file::Rendered,
-    setting::{Setting, is_loopback, refuse, resolve, split_address},
-    start::Start,
+    file::RenderedConfigFile,
+    setting::{Setting, config_error, is_loopback, resolve, split_address},
+    start::ConfigMergeContext,
 };
 
-const STORE: &[&str] =
+const STORE_DIR_KEYS: &[&str] =
     &["jetstream.store_dir", "jetstream.storedir", "jetstream.store", "store_dir", "storedir"];
 
 /// Makes NATS read the generated file, followed by the user's configuration file if there is one.
-pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
-    let generated = Outline::of(start, &[start.path])?;
+pub(super) fn configure(start: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
+    let generated = NatsConfigOutline::parse(start, &[start.path])?;
     let Some(named) = start.launch.flag(&["c", "config"]) else {
         check(start, &generated, &generated)?;
         return start.pass_file(Some("--config"));
@@ -24,15 +24,15 @@ pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
         return Ok(());
     }
     let file = Path::new(&named.value);
-    let own = Outline::of(start, &[file])?;
+    let own = NatsConfigOutline::parse(start, &[file])?;
     if own.includes_generated {
         return check(start, &own, &generated);
     }
     if start.has_data && own.get(&["server_name"]).and(own.get(&["cluster.routes"])).is_some() {
         // A member of a cluster that predates the agents.
-        return store(start, &own).map_or(Ok(()), |store| start.check_data_dir(&store));
+        return store_dir_setting(start, &own).map_or(Ok(()), |store| start.check_data_dir(&store));
     }
-    check(start, &Outline::of(start, &[start.path, file])?, &generated)?;
+    check(start, &NatsConfigOutline::parse(start, &[start.path, file])?, &generated)?;
     // Includes, unlike a copy, keep `nats-server --signal reload` working. Their paths must be relative.
     let merged = resolve(start.path).with_added_extension("merged");
     let root: PathBuf = merged.ancestors().skip(2).map(|_| "..").collect();
@@ -40,28 +40,32 @@ pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
         // The link, not its target: a mounted file may be replaced by pointing the link elsewhere.
         let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned()).display().to_string();
         if file.contains(['"', '\n']) {
-            return Err(refuse(format!("NATS cannot include the path {file:?}"), "rename the file"));
+            return Err(config_error(format!("NATS cannot include the path {file:?}"), "rename the file"));
         }
         Ok(format!("include \"{}{file}\"\n", root.display()))
     };
-    start.launch.redirect(&named.value, &merged)?;
-    start.files.push(Rendered::private(merged, include(start.path)? + &include(file)?));
+    start.launch.replace_path(&named.value, &merged)?;
+    start.files.push(RenderedConfigFile::private(merged, include(start.path)? + &include(file)?));
     Ok(())
 }
 
-fn store(start: &Start<'_>, file: &Outline) -> Option<Setting> {
-    start.launch.flag(&["sd", "store_dir"]).or_else(|| file.get(STORE))
+fn store_dir_setting(start: &ConfigMergeContext<'_>, file: &NatsConfigOutline) -> Option<Setting> {
+    start.launch.flag(&["sd", "store_dir"]).or_else(|| file.get(STORE_DIR_KEYS))
 }
 
-fn check(start: &Start<'_>, file: &Outline, generated: &Outline) -> Result<(), ExecError> {
+fn check(
+    start: &ConfigMergeContext<'_>,
+    file: &NatsConfigOutline,
+    generated: &NatsConfigOutline,
+) -> Result<(), ExecError> {
     let get = |flags: &[&str], keys: &[&str]| start.launch.flag(flags).or_else(|| file.get(keys));
     let expected = |key| generated.get(&[key]).map(|setting| setting.value).unwrap_or_default();
     let lost = |block: &str, key: &str| {
         let origin = file.get(&[block]).map_or_else(|| block.to_owned(), |block| block.origin);
         let cause = format!("{origin} replaces the generated block and has no `{key}`");
-        refuse(cause, &format!("remove the block, or add `{key}` to it"))
+        config_error(cause, &format!("remove the block, or add `{key}` to it"))
     };
-    start.check_data_dir(&store(start, file).ok_or_else(|| lost("jetstream", "store_dir"))?)?;
+    start.check_data_dir(&store_dir_setting(start, file).ok_or_else(|| lost("jetstream", "store_dir"))?)?;
     if let Some(name) = get(&["n", "name", "server_name"], &["server_name"]) {
         name.require(&expected("server_name"))?;
     }
@@ -77,7 +81,7 @@ fn check(start: &Start<'_>, file: &Outline, generated: &Outline) -> Result<(), E
     let route = get(&["cluster", "cluster_listen"], &["cluster.port", "cluster.listen"]);
     let client = get(&["p", "port"], &["port", "listen"]);
     for (endpoint, listen) in [("nats-route", &route), ("nats", &client)] {
-        let port = start.value(&format!("port(endpoint(node, '{endpoint}'))"))?;
+        let port = start.evaluate(&format!("port(endpoint(node, '{endpoint}'))"))?;
         // A server with data has already worked with these ports, for example behind a port mapping.
         listen
             .iter()
@@ -88,7 +92,7 @@ fn check(start: &Start<'_>, file: &Outline, generated: &Outline) -> Result<(), E
     let listen = file.get(&["listen"]).map(|listen| listen.value).unwrap_or_default();
     let is_wider = |host: &Setting| is_loopback(&host.value) && !is_loopback(split_address(&listen).0);
     match file.get(&["host", "net"]).filter(is_wider) {
-        Some(host) if start.launch.flag(&["a", "addr", "net"]).is_none() => Err(refuse(
+        Some(host) if start.launch.flag(&["a", "addr", "net"]).is_none() => Err(config_error(
             format!("{host}, but the server is to accept clients at {listen}"),
             "remove the setting; `--set bind=ADDRESS` restricts the listeners",
         )),

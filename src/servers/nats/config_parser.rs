@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, iter::Peekable, path::Path, vec};
 
 use crate::servers::launch::{
     error::ExecError,
-    setting::{Setting, refuse},
-    start::Start,
+    setting::{Setting, config_error},
+    start::ConfigMergeContext,
 };
 
 /// The maximum nesting depth of blocks and includes, which also stops include cycles.
@@ -13,14 +13,14 @@ const MAX_DEPTH: usize = 32;
 
 /// Settings by lowercase dotted key. As in NATS, a repeated key replaces the whole earlier value, also a block.
 #[derive(Default)]
-pub(super) struct Outline {
+pub(super) struct NatsConfigOutline {
     settings: BTreeMap<String, Setting>,
     pub(super) includes_generated: bool,
 }
 
-impl Outline {
+impl NatsConfigOutline {
     /// Parses the files in order into one set of settings.
-    pub(super) fn of(start: &Start<'_>, files: &[&Path]) -> Result<Self, ExecError> {
+    pub(super) fn parse(start: &ConfigMergeContext<'_>, files: &[&Path]) -> Result<Self, ExecError> {
         let mut outline = Self::default();
         files.iter().try_for_each(|file| outline.include(start, file, "", 0))?;
         Ok(outline)
@@ -33,25 +33,25 @@ impl Outline {
 
     fn include(
         &mut self,
-        start: &Start<'_>,
+        start: &ConfigMergeContext<'_>,
         file: &Path,
         prefix: &str,
         depth: usize,
     ) -> Result<(), ExecError> {
         self.includes_generated |= start.is_generated(file);
-        self.block(start, file, &mut tokens(&start.read(file)?).into_iter().peekable(), prefix, depth)
+        self.parse_block(start, file, &mut tokens(&start.read(file)?).into_iter().peekable(), prefix, depth)
     }
 
-    fn block(
+    fn parse_block(
         &mut self,
-        start: &Start<'_>,
+        start: &ConfigMergeContext<'_>,
         file: &Path,
         tokens: &mut Peekable<vec::IntoIter<&str>>,
         prefix: &str,
         depth: usize,
     ) -> Result<(), ExecError> {
         if depth > MAX_DEPTH {
-            return Err(refuse(
+            return Err(config_error(
                 format!("{} is nested too deeply", file.display()),
                 "check for an include cycle",
             ));
@@ -79,7 +79,7 @@ impl Outline {
             self.settings.extract_if(inner.clone()..format!("{key}/"), |_, _| true).for_each(drop);
             self.settings.insert(key.clone(), Setting::in_file(file, &key, text));
             if value == "{" {
-                self.block(start, file, tokens, &inner, depth + 1)?;
+                self.parse_block(start, file, tokens, &inner, depth + 1)?;
             }
             let mut open = usize::from(value == "[");
             while let Some(token) = tokens.next_if(|_| open > 0) {

@@ -10,17 +10,17 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::{handshake::ServerInfo, user::User};
-use crate::servers::{client::line_protocol::Lines, driver::Fault};
+use crate::servers::{client::line_protocol::LineConnection, driver::Fault};
 
 /// Read limit for the replies to one request. Stream reports take about 1 kB per replica, and by default NATS disconnects a client
 /// that has more than this pending (`max_pending`).
 const MAX_REPLY_BYTES: u64 = 64 << 20;
-const USER_FIX: &str = "the system account must list the agent's user: start NATS with `chronik-agent exec`, and \
+const MISSING_USER_HINT: &str = "the system account must list the agent's user: start NATS with `chronik-agent exec`, and \
                         keep $CHRONIK_AGENT_USER in your own `accounts`";
 
 /// An authenticated connection.
 pub(super) struct Connection {
-    lines: Lines,
+    lines: LineConnection,
     /// Prefix of reply subjects. All agents share the system account, so it must be unique in the cluster.
     inbox: String,
     /// Number of the latest request.
@@ -42,7 +42,11 @@ struct Sender {
 
 impl Connection {
     /// Authenticates as `user` if the server has nkey users.
-    pub(super) async fn log_in(lines: Lines, info: ServerInfo, user: Option<&User>) -> Result<Self, Fault> {
+    pub(super) async fn log_in(
+        lines: LineConnection,
+        info: ServerInfo,
+        user: Option<&User>,
+    ) -> Result<Self, Fault> {
         let mut options = json!({"verbose": false, "pedantic": false, "name": "chronik-agent", "lang": "rust",
             "version": env!("CARGO_PKG_VERSION"), "protocol": 1, "headers": true, "no_responders": true});
         if let Some((user, nonce)) = user.zip(info.nonce.as_ref()) {
@@ -134,7 +138,7 @@ impl Connection {
         let line = self.lines.line().await?;
         match line.strip_prefix("-ERR ").map(|error| error.trim_matches('\'')) {
             Some(error) if error.starts_with("Authorization") => {
-                Err(Fault::refused(&format!("{error}; {USER_FIX}")))
+                Err(Fault::refused(&format!("{error}; {MISSING_USER_HINT}")))
             }
             Some(error) => Err(Fault::refused(error)),
             None if ["MSG", "HMSG", "PING", "PONG", "INFO", "+OK"].iter().any(|op| line.starts_with(op)) => {
@@ -156,7 +160,7 @@ fn decode<T: DeserializeOwned>(headers: &[u8], body: &[u8]) -> Result<T, Fault> 
     }
     // System subjects have no subscribers in other accounts.
     if headers.starts_with(b"NATS/1.0 503") {
-        return Err(Fault::Refused(format!("no responders; {USER_FIX}")));
+        return Err(Fault::Refused(format!("no responders; {MISSING_USER_HINT}")));
     }
     match serde_json::from_slice::<Envelope>(body).map_err(Fault::not_understood)?.error {
         Some(error) => Err(Fault::refused(error["description"].as_str().unwrap_or(&error.to_string()))),

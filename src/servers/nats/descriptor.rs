@@ -4,7 +4,7 @@ use super::{Nats, config};
 use crate::servers::{
     client::url::{Schemes, Url},
     descriptor::{AddressSyntax, Descriptor, Properties},
-    kind::{DefaultEndpoint, Facts},
+    kind::{DefaultEndpoint, ServerKindProperties},
     launch::built_in::BuiltInTemplate,
 };
 
@@ -18,7 +18,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
 };
 
 /// NATS's static properties. Members are identified by their client port; the second port carries cluster routes.
-const FACTS: Facts = Facts {
+const FACTS: ServerKindProperties = ServerKindProperties {
     endpoints: &[
         DefaultEndpoint { names: &["nats"], port: 4222 },
         DefaultEndpoint { names: &["nats-route"], port: 6222 },

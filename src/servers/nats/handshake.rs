@@ -13,12 +13,12 @@ use serde::Deserialize;
 use tokio::time::{sleep, timeout};
 
 use crate::servers::{
-    client::{line_protocol::Lines, tls::TlsFiles, url::Url},
+    client::{line_protocol::LineConnection, tls::TlsFiles, url::Url},
     driver::Fault,
 };
 
 /// Time to wait for a plain `INFO` before also trying to speak first. A healthy server sends it as soon as it accepts.
-const SPEAK_FIRST_AFTER: Duration = Duration::from_millis(250);
+const TLS_FIRST_DELAY: Duration = Duration::from_millis(250);
 
 /// The server's `INFO` line.
 #[derive(Debug, Deserialize)]
@@ -55,21 +55,21 @@ impl Dialer {
         Self { url, files, is_tls_first: AtomicBool::new(false) }
     }
 
-    pub(super) async fn dial(&self, within: Duration) -> Result<(Lines, ServerInfo), Fault> {
+    pub(super) async fn dial(&self, within: Duration) -> Result<(LineConnection, ServerInfo), Fault> {
         let mut on_timeout = Fault::Silent(within);
         let attempts = async {
             if self.is_tls_first.load(Ordering::Relaxed)
-                && let Ok(opened) = self.speak_first().await
+                && let Ok(opened) = self.try_tls_first().await
             {
                 return Ok(opened);
             }
             self.is_tls_first.store(false, Ordering::Relaxed);
-            let mut lines = Lines::open(&self.url).await?;
+            let mut lines = LineConnection::open(&self.url).await?;
             let info = {
                 let mut info = pin!(read_info(&mut lines));
                 let fallback = async {
-                    sleep(SPEAK_FIRST_AFTER).await;
-                    self.speak_first().await
+                    sleep(TLS_FIRST_DELAY).await;
+                    self.try_tls_first().await
                 };
                 tokio::select! {
                     info = &mut info => info,
@@ -88,8 +88,8 @@ impl Dialer {
         timeout(within, Box::pin(attempts)).await.unwrap_or(Err(on_timeout))
     }
 
-    async fn speak_first(&self) -> Result<(Lines, ServerInfo), Fault> {
-        let mut lines = Lines::open(&self.url).await?;
+    async fn try_tls_first(&self) -> Result<(LineConnection, ServerInfo), Fault> {
+        let mut lines = LineConnection::open(&self.url).await?;
         if !self.url.is_secure {
             // A server that expects a handshake hangs up on plain text, whereas a stalled one does not react.
             lines.send("PING\r\n").await?;
@@ -97,25 +97,29 @@ impl Dialer {
             let problem = "the server sends no INFO; if it sets handshake_first, use tls:// in --server";
             return Err(Fault::Tls(problem.to_owned()));
         }
-        lines = lines.secured(&self.url, &self.files).await?;
+        lines = lines.upgrade_to_tls(&self.url, &self.files).await?;
         let info = read_info(&mut lines).await?;
         self.is_tls_first.store(true, Ordering::Relaxed);
         Ok((lines, info))
     }
 
-    async fn upgrade(&self, lines: Lines, info: ServerInfo) -> Result<(Lines, ServerInfo), Fault> {
+    async fn upgrade(
+        &self,
+        lines: LineConnection,
+        info: ServerInfo,
+    ) -> Result<(LineConnection, ServerInfo), Fault> {
         match (self.url.is_secure, info.tls_required) {
             (false, false) => Ok((lines, info)),
             (false, true) => Err(Fault::Tls("the server requires TLS; use tls:// in --server".to_owned())),
             (true, false) if !info.tls_available => {
                 Err(Fault::Tls("the server does not offer TLS; use nats:// in --server".to_owned()))
             }
-            (true, _) => Ok((lines.secured(&self.url, &self.files).await?, info)),
+            (true, _) => Ok((lines.upgrade_to_tls(&self.url, &self.files).await?, info)),
         }
     }
 }
 
-async fn read_info(lines: &mut Lines) -> Result<ServerInfo, Fault> {
+async fn read_info(lines: &mut LineConnection) -> Result<ServerInfo, Fault> {
     let line = lines.line().await?;
     let unexpected = || format!("expected INFO, got {:?}", line.chars().take(80).collect::<String>());
     let json = line.strip_prefix("INFO ").ok_or_else(|| Fault::NotUnderstood(unexpected()))?;

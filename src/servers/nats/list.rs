@@ -8,18 +8,19 @@ use sha2::{Digest as _, Sha256};
 use crate::servers::driver::ServerMember;
 
 /// Prefix for a member that the leader knows only by its peer id.
-pub(super) const UNNAMED: &str = "peer:";
+pub(super) const PEER_ID_PREFIX: &str = "peer:";
 /// The alphabet of peer ids.
-const LETTERS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+const PEER_ID_ALPHABET: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 /// A follower is down after this long without contact. Heartbeats are sent every second.
-const UP_WITHIN: Duration = Duration::from_secs(4);
+const MAX_CONTACT_AGE: Duration = Duration::from_secs(4);
 
 /// Returns the peer id of a member, which is a hash of its name (`getHash` in `server/events.go`).
 pub(super) fn member_id(name: &str) -> String {
-    let letter =
-        |byte: &u8| char::from(LETTERS.get(usize::from(*byte) % LETTERS.len()).copied().unwrap_or(b'0'));
+    let letter = |byte: &u8| {
+        char::from(PEER_ID_ALPHABET.get(usize::from(*byte) % PEER_ID_ALPHABET.len()).copied().unwrap_or(b'0'))
+    };
     let hash = || Sha256::digest(name).iter().take(8).map(letter).collect();
-    name.strip_prefix(UNNAMED).map_or_else(hash, str::to_owned)
+    name.strip_prefix(PEER_ID_PREFIX).map_or_else(hash, str::to_owned)
 }
 
 /// A server's `JSZ` reply.
@@ -68,7 +69,7 @@ pub(super) struct ClientAddress {
 impl Peer {
     /// Returns true if the leader has heard from this peer recently.
     pub(super) fn is_active(&self) -> bool {
-        !self.offline && self.active != 0 && Duration::from_nanos(self.active) < UP_WITHIN
+        !self.offline && self.active != 0 && Duration::from_nanos(self.active) < MAX_CONTACT_AGE
     }
 }
 
@@ -77,7 +78,7 @@ impl Group {
     pub(super) fn members(self) -> Vec<ServerMember> {
         let followers = self.replicas.into_iter().map(|peer| {
             let (is_named, is_up) = (member_id(&peer.name) == peer.id, peer.is_active());
-            voter(if is_named { peer.name } else { format!("{UNNAMED}{}", peer.id) }, is_up)
+            voter(if is_named { peer.name } else { format!("{PEER_ID_PREFIX}{}", peer.id) }, is_up)
         });
         std::iter::once(voter(self.leader, true)).chain(followers).collect()
     }
@@ -101,13 +102,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_those_of_a_real_cluster() {
+    fn computed_peer_ids_match_real_nats() {
         // Seen with nats-server 2.9.10.
         assert_eq!([member_id("s1"), member_id("s2"), member_id("s3")], ["k2My6qdB", "noC8kOtg", "3ahZoO2Q"]);
     }
 
     #[test]
-    fn a_member_is_up_only_after_recent_contact() {
+    fn member_is_up_only_after_recent_contact() {
         let meta: Group = serde_json::from_str(
             r#"{"name":"c1","leader":"s5","cluster_size":5,"replicas":[
                 {"name":"s1","current":true,"active":226000000,"peer":"k2My6qdB"},

@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_needs_as_many_replicas_as_the_members_can_hold() {
+    fn required_replica_count_is_capped_by_member_count() {
         let two = inventory(&[("a", 9), ("b", 9)], |_, _| {});
         assert_eq!(problem(&two, &two, "ab"), None);
         assert_eq!(problem(&two, &two, "abc").unwrap(), "stream S in account A has 2 of 3 replicas");
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_current_replica_must_also_have_the_messages() {
+    fn current_replica_must_also_reach_leader_sequence() {
         let at = |leader, follower| inventory(&[("a", leader), ("b", leader), ("c", follower)], |_, _| {});
         let pending = "stream S in account A has 2 of 3 replicas";
         assert_eq!(problem(&at(20, 8), &at(9, 0), "abc").unwrap(), pending);
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn each_defect_of_a_group_is_named() {
+    fn reports_each_kind_of_replication_problem() {
         for (server, field, value, expected) in [
             ("a", "/cluster/leader", json!(""), "stream S in account A has no leader"),
             ("a", "/cluster/replicas/0/active", json!(0), "stream S in account A has 2 of 3 replicas"),
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_or_partial_report_is_not_an_empty_one() {
+    fn rejects_missing_or_partial_report() {
         for reports in [json!({}), json!({"a": {"streams": 1}})] {
             let error = Inventory::new(serde_json::from_value(reports).unwrap(), &["a"].into()).unwrap_err();
             assert_eq!(error, "server a did not report all of its streams");

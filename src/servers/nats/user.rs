@@ -15,7 +15,7 @@ pub(super) struct User(SigningKey);
 impl User {
     /// Derives the NATS user from the agent's key. A separate key is needed because NATS chooses the data to sign, and
     /// such a signature must not be valid as a statement by the agent.
-    pub(super) fn of(key: &NodeKey) -> Self {
+    pub(super) fn derive_from(key: &NodeKey) -> Self {
         Self(SigningKey::from_bytes(&key.derive("nats")))
     }
 
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_have_the_checksum_of_nkeys() {
+    fn public_key_uses_nkey_format_and_checksum() {
         // The standard check value from the CRC catalogue.
         assert_eq!(crc16(b"123456789"), 0x31c3);
         let name = User(SigningKey::from_bytes(&[7; 32])).name();

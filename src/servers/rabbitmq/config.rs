@@ -7,22 +7,22 @@ use std::{
 };
 
 use crate::servers::launch::{
-    command::Launch,
+    command::ServerCommandLine,
     error::ExecError,
-    file::matching,
-    setting::{Setting, refuse},
-    start::Start,
+    file::glob_files,
+    setting::{Setting, config_error},
+    start::ConfigMergeContext,
 };
 
 const CONFIG_FILE: &str = "RABBITMQ_CONFIG_FILE";
 
 /// Makes RabbitMQ read the generated file, with the user's main file merged into it.
-pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
+pub(super) fn configure(start: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
     if start.launch.is_in_container() {
         start.launch.env.entry(CONFIG_FILE.into()).or_insert_with(|| start.path.into());
         return Ok(());
     }
-    let variables = Variables::load(start)?;
+    let variables = RabbitMqEnv::load(start)?;
     check_identity(start, &variables)?;
     let extra = variables.path("CONFIG_FILES", "conf.d/*.conf");
     let extra = if extra.is_dir() { extra.join("*") } else { extra }.display().to_string();
@@ -42,7 +42,7 @@ pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
     if let Some(named) = is_named.filter(|it| it.origin != CONFIG_FILE || is_classic || !it.is_literal()) {
         let cause = format!("{named}, so RabbitMQ would not read the cluster settings");
         let fix = "name a .conf file with CONFIG_FILE in rabbitmq-env.conf instead";
-        return if start.has_data { Ok(()) } else { Err(refuse(cause, fix)) };
+        return if start.has_data { Ok(()) } else { Err(config_error(cause, fix)) };
     }
     let is_rendered = start.files.iter().any(|file| file.path == main);
     if (main.is_file() || is_rendered) && !is_classic && !start.is_generated(&main) {
@@ -53,13 +53,13 @@ pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
     Ok(())
 }
 
-fn check_identity(start: &Start<'_>, variables: &Variables) -> Result<(), ExecError> {
+fn check_identity(start: &ConfigMergeContext<'_>, variables: &RabbitMqEnv) -> Result<(), ExecError> {
     let wrapper = start.launch.wrapper();
     let keeps_environment = wrapper
         .iter()
         .any(|word| word.starts_with("--preserve-env") || word.starts_with('-') && word.contains('E'));
     if wrapper.iter().any(|word| Path::new(word).ends_with("sudo")) && !keeps_environment && !start.has_data {
-        return Err(refuse("sudo would drop the variables with the cluster settings", "use `sudo -E`"));
+        return Err(config_error("sudo would drop the variables with the cluster settings", "use `sudo -E`"));
     }
     let own_dir = variables.get("MNESIA_DIR");
     let base = variables.get("MNESIA_BASE");
@@ -68,17 +68,17 @@ fn check_identity(start: &Start<'_>, variables: &Variables) -> Result<(), ExecEr
     else {
         return Ok(());
     };
-    let host = start.value("host(endpoint(node, 'rabbitmq'))")?;
+    let host = start.evaluate("host(endpoint(node, 'rabbitmq'))")?;
     let fix = "start the agent with --endpoint rabbitmq=HOST:25672 for the node rabbit@HOST";
     if !start.has_data && name.value != format!("rabbit@{host}") {
         let cause = format!("{name}, but the other nodes look for rabbit@{host}");
-        return Err(refuse(cause, &format!("remove the setting, or {fix}")));
+        return Err(config_error(cause, &format!("remove the setting, or {fix}")));
     }
     // The data is in a subdirectory named after the node. Under another name, RabbitMQ starts empty.
     let base = base.filter(|base| own_dir.is_none() && !Path::new(&base.value).join(&name.value).exists());
     let entries = base.into_iter().filter_map(|base| fs::read_dir(base.value).ok()).flatten().flatten();
     match entries.map(|entry| entry.path()).find(|dir| dir.join("msg_stores").is_dir()) {
-        Some(other) => Err(refuse(
+        Some(other) => Err(config_error(
             format!("{name}, but the data in {} belongs to another node name", other.display()),
             &format!("{fix}, or empty the data directory if that data is not needed"),
         )),
@@ -86,10 +86,14 @@ fn check_identity(start: &Start<'_>, variables: &Variables) -> Result<(), ExecEr
     }
 }
 
-fn check_discovery(start: &Start<'_>, variables: &Variables, extra: &str) -> Result<(), ExecError> {
-    for file in matching(extra).into_iter().filter(|file| !start.is_generated(file)) {
+fn check_discovery(
+    start: &ConfigMergeContext<'_>,
+    variables: &RabbitMqEnv,
+    extra: &str,
+) -> Result<(), ExecError> {
+    for file in glob_files(extra).into_iter().filter(|file| !start.is_generated(file)) {
         if let Some((key, _)) =
-            start.read(&file)?.lines().filter_map(assignment).find(|pair| selects_peers(*pair))
+            start.read(&file)?.lines().filter_map(parse_assignment).find(|pair| selects_peers(*pair))
         {
             return Err(Setting::in_file(&file, key, "").overrides_membership());
         }
@@ -104,7 +108,7 @@ fn check_discovery(start: &Start<'_>, variables: &Variables, extra: &str) -> Res
             return Err(own.overrides_membership());
         }
     }
-    match (variables.get("ERLANG_COOKIE").filter(Setting::is_literal), start.value("cookie")) {
+    match (variables.get("ERLANG_COOKIE").filter(Setting::is_literal), start.evaluate("cookie")) {
         (Some(own), Ok(cookie)) => own.require_secret(&cookie),
         _ => Ok(()),
     }
@@ -112,14 +116,14 @@ fn check_discovery(start: &Start<'_>, variables: &Variables, extra: &str) -> Res
 
 /// Merges the user's settings with the generated ones. The user's settings take precedence, except for cluster
 /// formation.
-fn merge(start: &mut Start<'_>, file: &Path) -> Result<(), ExecError> {
+fn merge(start: &mut ConfigMergeContext<'_>, file: &Path) -> Result<(), ExecError> {
     let generated = std::mem::take(&mut start.text);
     let mut ours: Vec<&str> = generated.lines().collect();
     for line in start.read(file)?.lines() {
-        if let Some((key, value)) = assignment(line) {
+        if let Some((key, value)) = parse_assignment(line) {
             let is_same = |line: &&str| {
                 let is_listener = key.starts_with("listeners.tcp") && line.starts_with("listeners.tcp");
-                is_listener || assignment(line).is_some_and(|(ours, _)| ours == key)
+                is_listener || parse_assignment(line).is_some_and(|(ours, _)| ours == key)
             };
             if selects_peers((key, value))
                 || key.starts_with("cluster_formation.") && ours.iter().any(is_same)
@@ -140,26 +144,26 @@ fn selects_peers((key, value): (&str, &str)) -> bool {
         || key == "cluster_formation.peer_discovery_backend" && !value.contains("classic")
 }
 
-fn assignment(line: &str) -> Option<(&str, &str)> {
+fn parse_assignment(line: &str) -> Option<(&str, &str)> {
     let (key, value) = line.split_once('=').filter(|(key, _)| !key.contains('#'))?;
     Some((key.trim(), value.trim()))
 }
 
 /// The environment and the assignments in rabbitmq-env.conf. That file is never executed: `exec` may run as root, and the file
 /// belongs to the rabbitmq user.
-struct Variables {
-    launch: Launch,
+struct RabbitMqEnv {
+    launch: ServerCommandLine,
     file: Vec<(String, Setting)>,
 }
 
-impl Variables {
-    fn load(start: &Start<'_>) -> Result<Self, ExecError> {
+impl RabbitMqEnv {
+    fn load(start: &ConfigMergeContext<'_>) -> Result<Self, ExecError> {
         let mut variables = Self { launch: start.launch.clone(), file: Vec::new() };
         let path = variables.path("CONF_ENV_FILE", "rabbitmq-env.conf");
         let text = if path.is_file() { start.read(&path)? } else { String::new() };
         for word in text.lines().filter_map(shlex::split).flatten() {
-            let setting =
-                assignment(&word).map(|(key, value)| (key.to_owned(), Setting::in_file(&path, key, value)));
+            let setting = parse_assignment(&word)
+                .map(|(key, value)| (key.to_owned(), Setting::in_file(&path, key, value)));
             variables.file.extend(setting);
         }
         Ok(variables)

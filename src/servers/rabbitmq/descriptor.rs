@@ -4,7 +4,7 @@ use super::{RabbitMq, config};
 use crate::servers::{
     client::url::{Schemes, Url},
     descriptor::{AddressSyntax, Descriptor, Properties},
-    kind::{DefaultEndpoint, Facts},
+    kind::{DefaultEndpoint, ServerKindProperties},
     launch::built_in::BuiltInTemplate,
 };
 
@@ -18,7 +18,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
 };
 
 /// The endpoints are the inter-node port and the client port.
-const FACTS: Facts = Facts {
+const FACTS: ServerKindProperties = ServerKindProperties {
     endpoints: &[
         DefaultEndpoint { names: &["rabbitmq"], port: 25672 },
         DefaultEndpoint { names: &["amqp"], port: 5672 },

@@ -48,7 +48,7 @@ pub(super) async fn connect(
     let socket = dial(url).await?;
     let mut stream: Box<dyn Stream> = if url.is_secure {
         tokio::select! {
-            secured = Box::pin(tls::secured(socket, url, files)) => Box::new(secured?),
+            secured = Box::pin(tls::connect_tls(socket, url, files)) => Box::new(secured?),
             Some(fault) = detect_plain_text(url) => return Err(fault),
         }
     } else {

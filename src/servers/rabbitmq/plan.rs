@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lagging_replica_is_pending_only_on_an_available_node() {
+    fn lagging_replica_is_pending_only_on_available_node() {
         let mut inventory = inventory("abc", vec![group(Stream, None, "abc", "ab")]);
         let pending = Replication::Pending(r#"stream "q" in vhost "/" has not caught up on c"#.to_owned());
         assert_eq!(inventory.replication(), pending);
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_proceeds_in_stages() {
+    fn removal_proceeds_in_stages() {
         for (group, is_running, expected) in [
             (group(Stream, Some(1), "a", "a"), true, Some("Add b")),
             (group(Stream, Some(1), "ab", "ab"), true, Some("Transfer b, Delete a")),
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn no_plan_costs_a_group_its_quorum_or_its_last_copy() {
+    fn plans_never_lose_quorum_or_last_replica() {
         assert_eq!(unsafe_step(false), None);
         assert_ne!(unsafe_step(true), None, "the mutant must be caught");
     }

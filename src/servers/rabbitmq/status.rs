@@ -26,7 +26,7 @@ impl Status {
     }
 
     /// Returns the reason, if any, why the node named `me` is not serving as a cluster member.
-    pub(super) fn trouble(&self, me: &str) -> Option<&'static str> {
+    pub(super) fn problem(&self, me: &str) -> Option<&'static str> {
         if self.is_partitioned {
             Some("Mnesia reports a network partition; restart the nodes on the smaller side")
         } else if !self.running.contains(me) {

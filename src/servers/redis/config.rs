@@ -4,18 +4,18 @@ use std::path::Path;
 
 use crate::servers::launch::{
     error::ExecError,
-    file::matching,
-    setting::{Setting, is_loopback, refuse},
-    start::Start,
+    file::glob_files,
+    setting::{Setting, config_error, is_loopback},
+    start::ConfigMergeContext,
 };
 
 /// The comment line that marks a merged file. It survives `CONFIG REWRITE`, which preserves comments.
-const MERGED: &str = "# Merged by chronik-agent from the user's file and the cluster settings.";
+const MERGED_MARKER: &str = "# Merged by chronik-agent from the user's file and the cluster settings.";
 /// The maximum include depth, which stops include cycles.
 const MAX_DEPTH: usize = 16;
 
 /// Makes Redis read the generated file. The user's file is copied into it, because Redis rewrites the file it was started with.
-pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
+pub(super) fn configure(start: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
     if !start.launch.names_server() || start.launch.is_in_container() {
         return Ok(());
     }
@@ -24,36 +24,40 @@ pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
     if named.is_some_and(|file| file.contains('$')) || arguments.iter().any(|word| word == "--sentinel") {
         return Ok(());
     }
-    let generated = Directives::of(start, Some(start.path), &[])?;
-    let own = Directives::of(start, named.map(Path::new), &arguments)?;
+    let generated = RedisDirectives::load(start, Some(start.path), &[])?;
+    let own = RedisDirectives::load(start, named.map(Path::new), &arguments)?;
     if own.includes_generated {
         return check(start, &own, &generated);
     }
-    if named.is_some() && start.is_kept && !start.text.contains(MERGED) {
+    if named.is_some() && start.is_kept && !start.text.contains(MERGED_MARKER) {
         // Redis got its data while running from the user's file, so that file records its role.
         return check(start, &own, &generated);
     }
     let Some(file) = named else {
         let path = start.path.display();
         let cause = format!("Redis would not read {path}, which holds its replication role");
-        return Err(refuse(cause, "make that file its first argument, and put your settings there"));
+        return Err(config_error(cause, "make that file its first argument, and put your settings there"));
     };
     if !start.is_kept {
         merge(start, Path::new(file), &generated)?;
     }
-    check(start, &Directives::of(start, Some(start.path), &arguments)?, &generated)?;
+    check(start, &RedisDirectives::load(start, Some(start.path), &arguments)?, &generated)?;
     start.use_copy_of(file)
 }
 
-fn merge(start: &mut Start<'_>, file: &Path, generated: &Directives) -> Result<(), ExecError> {
-    let mut own = Directives::of(start, Some(file), &[])?;
+fn merge(
+    start: &mut ConfigMergeContext<'_>,
+    file: &Path,
+    generated: &RedisDirectives,
+) -> Result<(), ExecError> {
+    let mut own = RedisDirectives::load(start, Some(file), &[])?;
     // Ignore the defaults of the stock redis.conf, which are not a deliberate choice by the user.
     let stock = [("dir", "./"), ("port", "6379")];
     own.all.retain(|(key, setting)| !stock.contains(&(key.as_str(), setting.value.as_str())));
     check(start, &own, generated)?;
     let is_remote =
         |bind: &Setting| bind.value.split(' ').any(|host| !is_loopback(host.trim_start_matches('-')));
-    let mut text = format!("{MERGED}\n{}\n", start.read(file)?);
+    let mut text = format!("{MERGED_MARKER}\n{}\n", start.read(file)?);
     for line in start.text.clone().lines() {
         let key = line.split(' ').next().unwrap_or_default();
         match own.get(key).filter(|own| generated.get(key).is_some_and(|ours| ours.value != own.value)) {
@@ -62,7 +66,10 @@ fn merge(start: &mut Start<'_>, file: &Path, generated: &Directives) -> Result<(
             Some(own) if key == "min-replicas-to-write" && own.value != "0" => continue,
             Some(own) if key == "bind" && generated.get("masterauth").is_none() => {
                 let cause = format!("{own}, so replicas cannot connect, and Redis has no password");
-                return Err(refuse(cause, "give the agent --server-secret-file, or change the setting"));
+                return Err(config_error(
+                    cause,
+                    "give the agent --server-secret-file, or change the setting",
+                ));
             }
             Some(own) => start.note_replaced(own),
             None => {}
@@ -73,7 +80,11 @@ fn merge(start: &mut Start<'_>, file: &Path, generated: &Directives) -> Result<(
     Ok(())
 }
 
-fn check(start: &Start<'_>, own: &Directives, generated: &Directives) -> Result<(), ExecError> {
+fn check(
+    start: &ConfigMergeContext<'_>,
+    own: &RedisDirectives,
+    generated: &RedisDirectives,
+) -> Result<(), ExecError> {
     if let Some(dir) = own.get("dir") {
         start.check_data_dir(dir)?;
     }
@@ -86,7 +97,7 @@ fn check(start: &Start<'_>, own: &Directives, generated: &Directives) -> Result<
     if let Some(master) = own.get("replicaof").filter(is_other).filter(is_users) {
         return Err(master.overrides_membership());
     }
-    let port = start.value("port(endpoint(node, 'redis'))")?;
+    let port = start.evaluate("port(endpoint(node, 'redis'))")?;
     if !start.has_data
         && own.get("tls-port").or(generated.get("tls-port")).is_none_or(|tls| tls.value != port)
     {
@@ -102,13 +113,17 @@ fn check(start: &Start<'_>, own: &Directives, generated: &Directives) -> Result<
 
 /// Directives in the order in which Redis applies them.
 #[derive(Default)]
-struct Directives {
+struct RedisDirectives {
     all: Vec<(String, Setting)>,
     includes_generated: bool,
 }
 
-impl Directives {
-    fn of(start: &Start<'_>, file: Option<&Path>, arguments: &[String]) -> Result<Self, ExecError> {
+impl RedisDirectives {
+    fn load(
+        start: &ConfigMergeContext<'_>,
+        file: Option<&Path>,
+        arguments: &[String],
+    ) -> Result<Self, ExecError> {
         let mut directives = Self::default();
         file.map_or(Ok(()), |file| directives.include(start, file, 0))?;
         for flag in arguments.chunk_by(|_, next| !next.starts_with("--")).map(|words| words.join(" ")) {
@@ -128,9 +143,14 @@ impl Directives {
         self.all.iter().rfind(|(name, _)| name == key).map(|(_, setting)| setting)
     }
 
-    fn include(&mut self, start: &Start<'_>, file: &Path, depth: usize) -> Result<(), ExecError> {
+    fn include(
+        &mut self,
+        start: &ConfigMergeContext<'_>,
+        file: &Path,
+        depth: usize,
+    ) -> Result<(), ExecError> {
         if depth > MAX_DEPTH {
-            return Err(refuse(format!("{} includes itself", file.display()), "remove the include"));
+            return Err(config_error(format!("{} includes itself", file.display()), "remove the include"));
         }
         self.includes_generated |= start.is_generated(file);
         for line in start.read(file)?.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
@@ -143,7 +163,13 @@ impl Directives {
         Ok(())
     }
 
-    fn add(&mut self, start: &Start<'_>, key: &str, setting: Setting, depth: usize) -> Result<(), ExecError> {
+    fn add(
+        &mut self,
+        start: &ConfigMergeContext<'_>,
+        key: &str,
+        setting: Setting,
+        depth: usize,
+    ) -> Result<(), ExecError> {
         let key = key.to_lowercase().replace("slave", "replica").replace("primary", "master");
         if key != "include" {
             self.all.push((key, setting));
@@ -152,7 +178,7 @@ impl Directives {
         // `dir` changes the working directory as soon as it is read.
         let path = Path::new(self.get("dir").map_or("", |dir| &dir.value)).join(&setting.value);
         let pattern = path.display().to_string();
-        let mut files = if pattern.contains(['*', '?', '[']) { matching(&pattern) } else { vec![path] };
+        let mut files = if pattern.contains(['*', '?', '[']) { glob_files(&pattern) } else { vec![path] };
         if glob::Pattern::new(&pattern).is_ok_and(|pattern| pattern.matches_path(start.path)) {
             files.push(start.path.to_owned());
             files.sort();

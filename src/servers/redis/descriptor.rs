@@ -4,7 +4,7 @@ use super::{Redis, SENTINEL, SERVER, config, port::Login};
 use crate::servers::{
     client::url::{Schemes, Url},
     descriptor::{AddressSyntax, Descriptor, Properties},
-    kind::{Facts, Recovery},
+    kind::{Recovery, ServerKindProperties},
     launch::built_in::BuiltInTemplate,
 };
 
@@ -19,7 +19,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
 };
 
 /// The ports of the server and of its Sentinel.
-const FACTS: Facts = Facts {
+const FACTS: ServerKindProperties = ServerKindProperties {
     endpoints: &[SERVER, SENTINEL],
     default_url: Some("redis://127.0.0.1:6379"),
     data: None,

@@ -7,11 +7,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{
-    list::{Monitor, split},
-    port::Port,
+    list::{SentinelView, split},
+    port::RedisClient,
     replication::{POLL_INTERVAL, lagging_replica},
 };
-use crate::servers::driver::{AskError, Fault};
+use crate::servers::driver::{Fault, ServerRequestError};
 
 /// Length of the pause if the agent dies: three times the template's `failover-timeout`. The pause also blocks the Sentinels'
 /// hello messages, so they consider the master down and replace it in that time.
@@ -19,18 +19,18 @@ const PAUSE_MILLISECONDS: &str = "60000";
 
 /// Remembers a handover that timed out, so that a later poll can finish it.
 #[derive(Debug, Default)]
-pub(super) struct Handover {
+pub(super) struct PlannedRedisFailover {
     is_pending: AtomicBool,
 }
 
-impl Handover {
+impl PlannedRedisFailover {
     /// Transfers the master role from `server`, which `monitor` names as the master. Safe to cancel.
     pub(super) async fn run(
         &self,
-        server: &Port,
-        sentinel: &Port,
-        monitor: &Monitor,
-    ) -> Result<(), AskError> {
+        server: &RedisClient,
+        sentinel: &RedisClient,
+        monitor: &SentinelView,
+    ) -> Result<(), ServerRequestError> {
         let was_pending = self.is_pending.swap(true, Ordering::Relaxed);
         if let Err(error) = start(server, sentinel, monitor).await {
             // The failover of an earlier attempt may still be running.
@@ -41,7 +41,8 @@ impl Handover {
         }
         loop {
             // Unlike `SENTINEL MASTERS`, this names the new master as soon as it is promoted.
-            let reply = sentinel.ask(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", &monitor.master.name]).await?;
+            let reply =
+                sentinel.run_command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", &monitor.master.name]).await?;
             let [host, port] = &reply[..] else {
                 return Err(sentinel.fault(Fault::not_understood("the master's address is missing")));
             };
@@ -57,23 +58,31 @@ impl Handover {
     }
 
     /// Makes `server` a replica of the new master, and releases its clients.
-    pub(super) async fn finish(&self, server: &Port, (host, port): (&str, &str)) -> Result<(), AskError> {
-        server.ask(&["REPLICAOF", host, port]).await?;
+    pub(super) async fn finish(
+        &self,
+        server: &RedisClient,
+        (host, port): (&str, &str),
+    ) -> Result<(), ServerRequestError> {
+        server.run_command(&["REPLICAOF", host, port]).await?;
         self.unpause(server).await?;
         // Otherwise the server would restart as a master.
-        server.ask(&["CONFIG", "REWRITE"]).await.map(drop)
+        server.run_command(&["CONFIG", "REWRITE"]).await.map(drop)
     }
 
     /// Ends the handover and resumes writes.
-    pub(super) async fn unpause(&self, server: &Port) -> Result<(), AskError> {
+    pub(super) async fn unpause(&self, server: &RedisClient) -> Result<(), ServerRequestError> {
         self.is_pending.store(false, Ordering::Relaxed);
-        server.ask(&["CLIENT", "UNPAUSE"]).await.map(drop)
+        server.run_command(&["CLIENT", "UNPAUSE"]).await.map(drop)
     }
 }
 
 /// Pauses writes and requests the failover. An error means that no failover was started.
-async fn start(server: &Port, sentinel: &Port, monitor: &Monitor) -> Result<(), AskError> {
-    server.ask(&["CLIENT", "PAUSE", PAUSE_MILLISECONDS, "WRITE"]).await?;
+async fn start(
+    server: &RedisClient,
+    sentinel: &RedisClient,
+    monitor: &SentinelView,
+) -> Result<(), ServerRequestError> {
+    server.run_command(&["CLIENT", "PAUSE", PAUSE_MILLISECONDS, "WRITE"]).await?;
     if let Some(problem) = lagging_replica(server, monitor, &server.info().await?).await? {
         return Err(server.fault(Fault::Refused(format!("cannot transfer the master role: {problem}"))));
     }
@@ -85,9 +94,9 @@ async fn start(server: &Port, sentinel: &Port, monitor: &Monitor) -> Result<(), 
 }
 
 /// Starts a failover without the agreement of the other Sentinels, unless one is in progress.
-pub(super) async fn request_failover(sentinel: &Port, name: &str) -> Result<(), AskError> {
-    match sentinel.ask(&["SENTINEL", "FAILOVER", name]).await {
-        Err(AskError { fault: Fault::Refused(text), .. }) if text.starts_with("INPROG") => Ok(()),
+pub(super) async fn request_failover(sentinel: &RedisClient, name: &str) -> Result<(), ServerRequestError> {
+    match sentinel.run_command(&["SENTINEL", "FAILOVER", name]).await {
+        Err(ServerRequestError { fault: Fault::Refused(text), .. }) if text.starts_with("INPROG") => Ok(()),
         result => result.map(drop),
     }
 }

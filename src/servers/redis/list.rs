@@ -43,7 +43,7 @@ pub(super) struct Replica {
 
 /// A Sentinel's view of the cluster, including instances that are down.
 #[derive(Debug)]
-pub(super) struct Monitor {
+pub(super) struct SentinelView {
     pub(super) master: Instance,
     pub(super) replicas: Vec<Instance>,
     /// The other Sentinels.
@@ -120,7 +120,7 @@ impl Replica {
     }
 }
 
-impl Monitor {
+impl SentinelView {
     /// Returns true if the Sentinel has discovered every streaming replica of `master`. Sentinel polls the master every
     /// ten seconds.
     pub(super) fn knows_replicas_of(&self, master: &Info) -> bool {
@@ -177,7 +177,7 @@ mod tests {
         master_link_status:up\r\nmaster_replid:aa\r\nmaster_repl_offset:90\r\n";
 
     #[test]
-    fn a_master_accepts_writes_once_loaded_and_replicated() {
+    fn master_accepts_writes_once_loaded_and_replicated() {
         let master = Info::parse(MASTER).unwrap();
         assert_eq!(master.role, Role::Master { accepts_writes: true });
         assert_eq!(master.streaming().collect::<Vec<_>>(), ["[fd00::2]:6379"]);
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn catching_up_needs_the_link_the_history_and_the_offset() {
+    fn caught_up_requires_link_replication_id_and_offset() {
         let master = Info::parse(MASTER).unwrap();
         assert!(Info::parse(REPLICA).unwrap().has_caught_up_with(&master));
         for (from, to) in [(":up", ":down"), (":aa", ":bb"), (":90", ":89")] {

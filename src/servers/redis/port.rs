@@ -6,14 +6,14 @@ use std::time::Duration;
 use chronik_providers::Address;
 use tokio::time::timeout;
 
-use super::list::{self, Info, Monitor};
+use super::list::{self, Info, SentinelView};
 use crate::servers::{
     client::{
-        line_protocol::Lines,
+        line_protocol::LineConnection,
         tls::{self, TlsFiles},
         url::Url,
     },
-    driver::{AskError, Fault},
+    driver::{Fault, ServerRequestError},
     secret,
 };
 
@@ -24,7 +24,7 @@ const MAX_VALUES: u64 = 10_000;
 
 /// The address of a server or Sentinel, and the files needed to connect to it.
 #[derive(Debug, Clone)]
-pub(super) struct Port {
+pub(super) struct RedisClient {
     pub(super) url: Url,
     pub(super) tls: TlsFiles,
 }
@@ -52,17 +52,17 @@ impl Login {
     }
 }
 
-impl Port {
+impl RedisClient {
     /// Returns a client for another address, with the same scheme and credentials.
-    pub(super) fn elsewhere(&self, address: &str) -> Result<Self, AskError> {
+    pub(super) fn for_address(&self, address: &str) -> Result<Self, ServerRequestError> {
         let invalid = || self.fault(Fault::not_understood(format!("invalid HOST:PORT {address:?}")));
         let Address { host, port } = address.parse().map_err(|_| invalid())?;
         let port = port.ok_or_else(invalid)?.get();
         Ok(Self { url: Url { host, port, ..self.url.clone() }, tls: self.tls.clone() })
     }
 
-    pub(super) fn fault(&self, fault: Fault) -> AskError {
-        AskError { place: self.url.to_string(), path: String::new(), fault }
+    pub(super) fn fault(&self, fault: Fault) -> ServerRequestError {
+        ServerRequestError { place: self.url.to_string(), path: String::new(), fault }
     }
 
     /// Reads `--server-secret-file`, if it is set.
@@ -71,30 +71,33 @@ impl Port {
     }
 
     /// Returns a server's replication state.
-    pub(super) async fn info(&self) -> Result<Info, AskError> {
-        Info::parse(&self.ask(&["INFO"]).await?.concat()).map_err(|fault| self.fault(fault))
+    pub(super) async fn info(&self) -> Result<Info, ServerRequestError> {
+        Info::parse(&self.run_command(&["INFO"]).await?.concat()).map_err(|fault| self.fault(fault))
     }
 
     /// Returns a Sentinel's view, or `None` unless it monitors exactly one master.
-    pub(super) async fn monitor(&self) -> Result<Option<Monitor>, AskError> {
+    pub(super) async fn sentinel_view(&self) -> Result<Option<SentinelView>, ServerRequestError> {
         self.with_connection(|mut lines| async move {
             let masters = list::instances(&call(&mut lines, &["SENTINEL", "MASTERS"]).await?)?;
             let Ok([master]) = <[_; 1]>::try_from(masters) else { return Ok(None) };
             let replicas =
                 list::instances(&call(&mut lines, &["SENTINEL", "REPLICAS", &master.name]).await?)?;
             let peers = list::instances(&call(&mut lines, &["SENTINEL", "SENTINELS", &master.name]).await?)?;
-            Ok(Some(Monitor { master, replicas, peers }))
+            Ok(Some(SentinelView { master, replicas, peers }))
         })
         .await
     }
 
     /// Runs a command, which must be safe to repeat, and returns the reply with nested arrays flattened.
-    pub(super) async fn ask(&self, command: &[&str]) -> Result<Vec<String>, AskError> {
+    pub(super) async fn run_command(&self, command: &[&str]) -> Result<Vec<String>, ServerRequestError> {
         self.with_connection(|mut lines| async move { call(&mut lines, command).await }).await
     }
 
     /// Runs `exchange` on an authenticated connection, and distinguishes a TLS mismatch from a server that is down.
-    async fn with_connection<T, F>(&self, exchange: impl Fn(Lines) -> F) -> Result<T, AskError>
+    async fn with_connection<T, F>(
+        &self,
+        exchange: impl Fn(LineConnection) -> F,
+    ) -> Result<T, ServerRequestError>
     where
         F: Future<Output = Result<T, Fault>>,
     {
@@ -119,10 +122,10 @@ impl Port {
         Err(self.fault(fault))
     }
 
-    async fn connect(&self) -> Result<Lines, Fault> {
-        let mut lines = Lines::open(&self.url).await?;
+    async fn connect(&self) -> Result<LineConnection, Fault> {
+        let mut lines = LineConnection::open(&self.url).await?;
         if self.url.is_secure {
-            lines = lines.secured(&self.url, &self.tls).await?;
+            lines = lines.upgrade_to_tls(&self.url, &self.tls).await?;
         }
         if let Some(Login { user, password }) = self.login()? {
             let command: Vec<&str> =
@@ -138,7 +141,7 @@ impl Port {
 }
 
 /// Sends a command as an array of bulk strings, so that arguments need no quoting, and reads the reply.
-async fn call(lines: &mut Lines, command: &[&str]) -> Result<Vec<String>, Fault> {
+async fn call(lines: &mut LineConnection, command: &[&str]) -> Result<Vec<String>, Fault> {
     let arguments: Vec<String> =
         command.iter().map(|text| format!("${}\r\n{text}\r\n", text.len())).collect();
     lines.send(&format!("*{}\r\n{}", command.len(), arguments.concat())).await?;

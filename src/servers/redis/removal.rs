@@ -8,23 +8,25 @@ use std::collections::BTreeSet;
 use futures_util::future::{join_all, try_join_all};
 
 use super::{
-    list::{Monitor, split},
-    port::Port,
+    list::{SentinelView, split},
+    port::RedisClient,
 };
-use crate::servers::driver::{AskError, Fault};
+use crate::servers::driver::{Fault, ServerRequestError};
 
 /// Removes `member` from the cluster of the local `master`. The failed members in `gone` may be forgotten with it.
 pub(super) async fn remove(
-    (master, sentinel): (&Port, &Port),
-    monitor: &Monitor,
+    (master, sentinel): (&RedisClient, &RedisClient),
+    monitor: &SentinelView,
     member: &str,
     gone: &BTreeSet<String>,
-) -> Result<(), AskError> {
+) -> Result<(), ServerRequestError> {
     let name = monitor.master.name.as_str();
-    let server = master.elsewhere(member)?;
+    let server = master.for_address(member)?;
     let views = monitor.peers.iter().map(|peer| async move {
-        let port = sentinel.elsewhere(&peer.address)?;
-        Ok::<_, AskError>(unless_down(port.monitor().await)?.flatten().map(|view| (peer, port, view)))
+        let port = sentinel.for_address(&peer.address)?;
+        Ok::<_, ServerRequestError>(
+            unless_down(port.sentinel_view().await)?.flatten().map(|view| (peer, port, view)),
+        )
     });
     let (views, running) = tokio::try_join!(try_join_all(views), async { unless_down(server.info().await) })?;
     let (leaving, staying): (Vec<_>, Vec<_>) = views
@@ -42,25 +44,25 @@ pub(super) async fn remove(
     }
     for (_, port, _) in &leaving {
         // Keeps it from voting if it is restarted. This fails if its disk is lost, but then so is its configuration.
-        let removed = port.ask(&["SENTINEL", "REMOVE", name]).await;
+        let removed = port.run_command(&["SENTINEL", "REMOVE", name]).await;
         shut_down(port).await.or(removed.map(drop))?;
     }
     disconnect(master, member, gone).await?;
     let reset = ["SENTINEL", "RESET", name];
     // The local Sentinel is last: while it lists the member, a removal that failed is retried.
-    for result in join_all(staying.iter().map(|(_, port, _)| port.ask(&reset))).await {
+    for result in join_all(staying.iter().map(|(_, port, _)| port.run_command(&reset))).await {
         result?;
     }
-    sentinel.ask(&reset).await.map(drop)
+    sentinel.run_command(&reset).await.map(drop)
 }
 
 /// Refuses the removal of `member` if a reset would also forget a member that is not in `gone`.
 pub(super) async fn check_others(
-    master: &Port,
-    monitor: &Monitor,
+    master: &RedisClient,
+    monitor: &SentinelView,
     member: &str,
     gone: &BTreeSet<String>,
-) -> Result<(), AskError> {
+) -> Result<(), ServerRequestError> {
     let info = master.info().await?;
     let mut known = monitor.replicas.iter().map(|replica| &replica.address);
     match known.find(|other| *other != member && !gone.contains(*other) && info.streaming().all(|up| up != *other)) {
@@ -73,7 +75,11 @@ pub(super) async fn check_others(
 
 /// Closes the master's connections to the leaving members. After a host has died, the master lists its replica until
 /// `repl-timeout`, and the Sentinels would rediscover it.
-async fn disconnect(master: &Port, member: &str, gone: &BTreeSet<String>) -> Result<(), AskError> {
+async fn disconnect(
+    master: &RedisClient,
+    member: &str,
+    gone: &BTreeSet<String>,
+) -> Result<(), ServerRequestError> {
     let is_leaving = |address: &str| address == member || gone.contains(address);
     let listed = master.info().await?.replicas;
     let hosts: Vec<&str> =
@@ -81,11 +87,11 @@ async fn disconnect(master: &Port, member: &str, gone: &BTreeSet<String>) -> Res
     if hosts.is_empty() {
         return Ok(());
     }
-    let clients = master.ask(&["CLIENT", "LIST", "TYPE", "replica"]).await?.concat();
+    let clients = master.run_command(&["CLIENT", "LIST", "TYPE", "replica"]).await?.concat();
     for field in clients.split_whitespace() {
         if let Some(address) = field.strip_prefix("addr=").filter(|address| hosts.contains(&split(address).0))
         {
-            master.ask(&["CLIENT", "KILL", "ADDR", address]).await?;
+            master.run_command(&["CLIENT", "KILL", "ADDR", address]).await?;
         }
     }
     if master.info().await?.replicas.iter().any(|replica| replica.address == member) {
@@ -96,15 +102,15 @@ async fn disconnect(master: &Port, member: &str, gone: &BTreeSet<String>) -> Res
 }
 
 /// Stops a server or Sentinel. On success there is no reply: the connection closes and the client's retry is refused.
-async fn shut_down(port: &Port) -> Result<(), AskError> {
-    match port.ask(&["SHUTDOWN"]).await {
-        Ok(_) | Err(AskError { fault: Fault::Unreachable(_), .. }) => Ok(()),
+async fn shut_down(port: &RedisClient) -> Result<(), ServerRequestError> {
+    match port.run_command(&["SHUTDOWN"]).await {
+        Ok(_) | Err(ServerRequestError { fault: Fault::Unreachable(_), .. }) => Ok(()),
         Err(error) => Err(error),
     }
 }
 
 /// Returns `None` for an instance that is down, and an error if its state is unknown.
-fn unless_down<T>(result: Result<T, AskError>) -> Result<Option<T>, AskError> {
+fn unless_down<T>(result: Result<T, ServerRequestError>) -> Result<Option<T>, ServerRequestError> {
     match result {
         Err(error) if !error.fault.is_inconclusive() => Ok(None),
         result => result.map(Some),
@@ -113,7 +119,7 @@ fn unless_down<T>(result: Result<T, AskError>) -> Result<Option<T>, AskError> {
 
 /// Returns true if `sentinel` belongs to `member`: they share a host and, if that host has several members, their ports
 /// are as far apart as those of the local master and Sentinel.
-fn belongs_to(sentinel: &str, member: &str, monitor: &Monitor, local_sentinel_port: u16) -> bool {
+fn belongs_to(sentinel: &str, member: &str, monitor: &SentinelView, local_sentinel_port: u16) -> bool {
     let host = split(member).0;
     let mut servers = monitor.replicas.iter().chain([&monitor.master]);
     let is_shared = servers.any(|other| other.address != member && split(&other.address).0 == host);
@@ -135,7 +141,7 @@ mod tests {
             is_failing_over: false,
         };
         let replicas = ["a:6380", "a:6381", "b:6379"].map(instance).into();
-        let monitor = Monitor { master: instance("a:6379"), replicas, peers: Vec::new() };
+        let monitor = SentinelView { master: instance("a:6379"), replicas, peers: Vec::new() };
         let stopped =
             |member| ["a:26380", "a:26381", "b:5000"].map(|it| belongs_to(it, member, &monitor, 26379));
         assert_eq!(stopped("a:6380"), [true, false, false]);

@@ -6,10 +6,10 @@ use futures_util::future::{join_all, try_join_all};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    list::{Info, Monitor},
-    port::Port,
+    list::{Info, SentinelView},
+    port::RedisClient,
 };
-use crate::servers::{driver::AskError, health::Replication};
+use crate::servers::{driver::ServerRequestError, health::Replication};
 
 /// Time for a replica to reach an offset. It exceeds the time in which a request to a dead host fails.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1_750);
@@ -17,8 +17,11 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1_750);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Checks every running replica and Sentinel. Members that are down are left to the membership rules.
-pub(super) async fn check(client: &Port, monitor: &Monitor) -> Result<Replication, AskError> {
-    let master = client.elsewhere(&monitor.master.address)?.info().await?;
+pub(super) async fn check(
+    client: &RedisClient,
+    monitor: &SentinelView,
+) -> Result<Replication, ServerRequestError> {
+    let master = client.for_address(&monitor.master.address)?.info().await?;
     let (replica, sentinel) = tokio::try_join!(
         lagging_replica(client, monitor, &master),
         lagging_sentinel(client, monitor, &master)
@@ -28,16 +31,16 @@ pub(super) async fn check(client: &Port, monitor: &Monitor) -> Result<Replicatio
 
 /// Describes a replica that does not reach the offset in `master`, if there is one.
 pub(super) async fn lagging_replica(
-    client: &Port,
-    monitor: &Monitor,
+    client: &RedisClient,
+    monitor: &SentinelView,
     master: &Info,
-) -> Result<Option<String>, AskError> {
+) -> Result<Option<String>, ServerRequestError> {
     let is_known = |address: &String| monitor.replicas.iter().any(|known| known.address == *address);
     if let Some(new) = master.replicas.iter().find(|replica| !is_known(&replica.address)) {
         return Ok(Some(format!("Sentinel has not discovered replica {} yet", new.address)));
     }
     let checks = monitor.replicas.iter().map(|replica| async move {
-        let port = client.elsewhere(&replica.address)?;
+        let port = client.for_address(&replica.address)?;
         let problem = match timeout(CATCH_UP_TIMEOUT, catch_up(&port, master)).await {
             Ok(Ok(true)) => return Ok(None),
             Ok(Ok(false)) => "has not finished synchronising with the master",
@@ -53,7 +56,7 @@ pub(super) async fn lagging_replica(
 }
 
 /// Waits until a replica has caught up. Returns false immediately if it is not receiving the master's writes.
-async fn catch_up(replica: &Port, master: &Info) -> Result<bool, AskError> {
+async fn catch_up(replica: &RedisClient, master: &Info) -> Result<bool, ServerRequestError> {
     loop {
         let info = replica.info().await?;
         if info.has_caught_up_with(master) {
@@ -68,18 +71,20 @@ async fn catch_up(replica: &Port, master: &Info) -> Result<bool, AskError> {
 
 /// Reports if fewer Sentinels than running servers know the current master, its replicas and each other.
 async fn lagging_sentinel(
-    client: &Port,
-    monitor: &Monitor,
+    client: &RedisClient,
+    monitor: &SentinelView,
     master: &Info,
-) -> Result<Option<String>, AskError> {
+) -> Result<Option<String>, ServerRequestError> {
     let replicas = master.streaming().count();
-    let is_ready = |view: &Monitor| {
+    let is_ready = |view: &SentinelView| {
         view.master.address == monitor.master.address
             && view.knows_replicas_of(master)
             && view.peers.len() >= replicas
     };
-    let views =
-        monitor.peers.iter().map(|peer| async move { client.elsewhere(&peer.address)?.monitor().await });
+    let views = monitor
+        .peers
+        .iter()
+        .map(|peer| async move { client.for_address(&peer.address)?.sentinel_view().await });
     let mut ready = usize::from(is_ready(monitor));
     for view in join_all(views).await {
         match view {

@@ -7,18 +7,18 @@ use std::{
 
 use crate::servers::launch::{
     error::ExecError,
-    setting::{Setting, refuse},
-    start::Start,
+    setting::{Setting, config_error},
+    start::ConfigMergeContext,
 };
 
-const COMMANDS: &str = "4lw.commands.whitelist";
+const COMMAND_WHITELIST_KEY: &str = "4lw.commands.whitelist";
 
 /// Makes ZooKeeper read the generated file. The user's file is copied into it, because ZooKeeper rewrites its file.
-pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
+pub(super) fn configure(start: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
     let generated = properties(start.path, &start.text);
     generated.get("dataDir").map_or(Ok(()), |dir| start.check_data_dir(dir))?;
     check_log_dir(start, &generated)?;
-    let Some((word, file)) = named_file(start) else { return start.pass_file(None) };
+    let Some((word, file)) = config_file_argument(start) else { return start.pass_file(None) };
     if start.is_generated(&file) || word.contains('$') || start.launch.is_in_container() {
         return Ok(());
     }
@@ -28,7 +28,7 @@ pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
         |key: &str| ["server.", "group.", "dynamicConfigFile"].iter().any(|it| key.starts_with(it));
     if let Some((_, members)) = own.iter().find(|(key, _)| is_membership(key)) {
         // With data, this is a member of a cluster that predates the agents.
-        return if start.has_data && !start.filler.recovers() {
+        return if start.has_data && !start.renderer.is_recovering() {
             check_log_dir(start, &own)
         } else {
             Err(members.overrides_membership())
@@ -42,10 +42,10 @@ pub(super) fn configure(start: &mut Start<'_>) -> Result<(), ExecError> {
 
 /// Refuses to resume from snapshots without the transaction log, because the server would vote while missing writes
 /// that it has acknowledged.
-fn check_log_dir(start: &Start<'_>, properties: &Properties) -> Result<(), ExecError> {
-    let applies = start.has_data && !start.filler.recovers() && !start.launch.is_in_container();
+fn check_log_dir(start: &ConfigMergeContext<'_>, properties: &Properties) -> Result<(), ExecError> {
+    let applies = start.has_data && !start.renderer.is_recovering() && !start.launch.is_in_container();
     match properties.get("dataLogDir") {
-        Some(dir) if applies && !Path::new(&dir.value).join("version-2").is_dir() => Err(refuse(
+        Some(dir) if applies && !Path::new(&dir.value).join("version-2").is_dir() => Err(config_error(
             format!("{dir}, which has no transaction log although the server has data"),
             "mount that disk, or move the data directory aside and replace this voter",
         )),
@@ -54,7 +54,7 @@ fn check_log_dir(start: &Start<'_>, properties: &Properties) -> Result<(), ExecE
 }
 
 /// Returns the argument that names ZooKeeper's configuration file, and the path that it resolves to.
-fn named_file(start: &Start<'_>) -> Option<(String, PathBuf)> {
+fn config_file_argument(start: &ConfigMergeContext<'_>) -> Option<(String, PathBuf)> {
     let arguments = start.launch.arguments();
     let action =
         arguments.iter().position(|word| ["start", "start-foreground", "restart"].contains(&&**word));
@@ -67,14 +67,20 @@ fn named_file(start: &Start<'_>) -> Option<(String, PathBuf)> {
     Some((word, file))
 }
 
-fn merge(start: &Start<'_>, mut merged: Properties, own: Properties) -> Result<String, ExecError> {
+fn merge(
+    start: &ConfigMergeContext<'_>,
+    mut merged: Properties,
+    own: Properties,
+) -> Result<String, ExecError> {
     for (key, mut setting) in own {
         match (key.as_str(), merged.get(&key)) {
             ("peerType", _) => return Err(setting.overrides_membership()),
             ("clientPort", _) if !merged.contains_key("secureClientPort") => {
                 // The member's `server.N` line holds the port.
-                setting
-                    .require_port("client", &start.value("port(endpoint(node, 'client', 'zk-client'))")?)?;
+                setting.require_port(
+                    "client",
+                    &start.evaluate("port(endpoint(node, 'client', 'zk-client'))")?,
+                )?;
                 continue;
             }
             ("standaloneEnabled" | "reconfigEnabled" | "dataLogDir", Some(ours)) => {
@@ -83,7 +89,9 @@ fn merge(start: &Start<'_>, mut merged: Properties, own: Properties) -> Result<S
             ("DigestAuthenticationProvider.superDigest", Some(ours)) => {
                 setting.require_secret(&ours.value)?
             }
-            (COMMANDS, Some(ours)) => setting.value = format!("{},{}", setting.value, ours.value),
+            (COMMAND_WHITELIST_KEY, Some(ours)) => {
+                setting.value = format!("{},{}", setting.value, ours.value)
+            }
             _ => {}
         }
         merged.insert(key, setting);

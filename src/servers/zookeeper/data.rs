@@ -53,7 +53,7 @@ pub(super) fn identity(dir: &Path) -> Result<Option<Identity>, DataError> {
 /// Returns the path and updated contents of the file that lists the members for this configuration, if any member's
 /// address there differs from `addresses`. Returns `None` if the configuration does not exist yet, because it will be
 /// written with the current addresses.
-pub(super) fn readdressed(
+pub(super) fn updated_member_file(
     configuration: &Path,
     addresses: &BTreeMap<u16, &str>,
 ) -> Result<Option<(PathBuf, String)>, DataError> {
@@ -68,8 +68,8 @@ pub(super) fn readdressed(
     };
     let here = |line: &str| {
         let Ok(server) = line.parse::<Server>() else { return Ok(line.to_owned()) };
-        match addresses.get(&server.id).filter(|address| !server.is_at(address)) {
-            Some(address) => Ok(server.moved(address)?.to_string()),
+        match addresses.get(&server.id).filter(|address| !server.has_address(address)) {
+            Some(address) => Ok(server.with_address(address)?.to_string()),
             None => Ok(line.to_owned()),
         }
     };
@@ -84,11 +84,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_that_has_moved_is_written_where_it_is_now() {
+    fn member_file_is_updated_with_new_address() {
         let dir = std::env::temp_dir().join(format!("chronik-zookeeper-{}", std::process::id()));
         fs::create_dir(&dir).unwrap();
         let (configuration, members) = (dir.join("zoo.cfg"), dir.join("zoo.cfg.dynamic.1"));
-        let moved = |address| readdressed(&configuration, &BTreeMap::from([(2, address)])).unwrap();
+        let moved = |address| updated_member_file(&configuration, &BTreeMap::from([(2, address)])).unwrap();
         assert_eq!(moved("10.0.0.9:2888"), None, "there is no configuration yet");
         fs::write(&configuration, format!("tickTime=2000\n{MEMBERS}{}\n", members.display())).unwrap();
         let first = "server.1=10.0.0.1:2888:3888:participant;0.0.0.0:2181\n";

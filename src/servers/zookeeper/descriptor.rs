@@ -8,7 +8,7 @@ use super::{
 use crate::servers::{
     client::url::Url,
     descriptor::{AddressSyntax, Descriptor, Properties},
-    kind::{DataWords, Facts, Recovery},
+    kind::{LogDirSettings, Recovery, ServerKindProperties},
     launch::built_in::BuiltInTemplate,
 };
 
@@ -22,11 +22,11 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
 };
 
 /// ZooKeeper's default ports and data layout.
-const FACTS: Facts = Facts {
+const FACTS: ServerKindProperties = ServerKindProperties {
     endpoints: &[PEER, ELECTION, CLIENT],
     default_url: Some("127.0.0.1:2181"),
     // The first snapshot is written to the data directory, even if the log is elsewhere.
-    data: Some(DataWords { log_dir: "data_log_dir", log_dir_variable: "ZOO_DATA_LOG_DIR" }),
+    data: Some(LogDirSettings { log_dir: "data_log_dir", log_dir_variable: "ZOO_DATA_LOG_DIR" }),
     is_named_by_exec: false,
     takes_place_itself: false,
     is_missed: false,

@@ -22,9 +22,9 @@ const PARTICIPANT: &str = "participant";
 
 /// The membership information in the reply to `conf`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct List {
+pub(super) struct ZooKeeperMembership {
     /// The id of the responding member.
-    pub(super) me: u16,
+    pub(super) local_id: u16,
     /// The version of the configuration, which is the id of the transaction that created it.
     pub(super) version: u64,
     pub(super) servers: Vec<Server>,
@@ -41,21 +41,21 @@ pub(super) struct List {
 pub(super) struct Server {
     pub(super) id: u16,
     /// The member's peer addresses. There are several if it is on several networks.
-    pub(super) places: Vec<Place>,
+    pub(super) addresses: Vec<ZooKeeperPeerAddress>,
     pub(super) votes: bool,
     /// The member's client port, optionally preceded by an address.
-    pub(super) clients: Option<String>,
+    pub(super) client_endpoint: Option<String>,
 }
 
 /// One peer address of a member, with its quorum and election ports.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct ZooKeeperPeerAddress {
     pub(super) host: Host,
-    pub(super) peers: u16,
-    pub(super) elections: u16,
+    pub(super) quorum_port: u16,
+    pub(super) election_port: u16,
 }
 
-impl List {
+impl ZooKeeperMembership {
     /// Returns the member with this id.
     pub(super) fn server(&self, id: u16) -> Option<&Server> {
         self.servers.iter().find(|server| server.id == id)
@@ -63,8 +63,8 @@ impl List {
 
     /// Returns the address at which other hosts reach a member's plain or TLS client port.
     pub(super) fn client_address(&self, server: &Server, is_secure: bool) -> Option<(Host, u16)> {
-        let peer = server.places.first()?.host.clone();
-        let (host, port) = match server.clients.as_deref().map(|it| it.rsplit_once(':').ok_or(it)) {
+        let peer = server.addresses.first()?.host.clone();
+        let (host, port) = match server.client_endpoint.as_deref().map(|it| it.rsplit_once(':').ok_or(it)) {
             None => (peer, self.client_port),
             Some(Err(port)) => (peer, port.parse().ok()),
             Some(Ok((host, port))) => {
@@ -82,7 +82,7 @@ impl List {
     /// Returns the whole configuration after a change, if `joining` has no plain client port: an incremental `reconfig`
     /// rejects such a line. A hierarchical quorum is never replaced, because that would drop its groups.
     pub(super) fn full_replacement(&self, joining: &Server, leaving: Option<u16>) -> Option<String> {
-        if joining.clients.is_some() || self.has_groups {
+        if joining.client_endpoint.is_some() || self.has_groups {
             return None;
         }
         let kept = self.servers.iter().filter(|server| server.id != joining.id && Some(server.id) != leaving);
@@ -95,7 +95,7 @@ impl List {
     ///
     /// # Errors
     /// Fails if the agent does not advertise a required endpoint. The message says which one.
-    pub(super) fn newcomer(
+    pub(super) fn joining_server(
         &self,
         number: u16,
         address: &str,
@@ -114,17 +114,22 @@ impl List {
         let (elections, clients) = (announced(&ELECTION)?, announced(&CLIENT)?);
         let port =
             |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned()).unwrap_or_default();
-        let own = self.server(self.me).and_then(|server| server.clients.as_deref());
+        let own = self.server(self.local_id).and_then(|server| server.client_endpoint.as_deref());
         let is_for_one_host = own.and_then(|own| own.rsplit_once(':')).is_some_and(|(host, _)| {
             !host.parse::<Host>().is_ok_and(|host| matches!(host, Host::Ip(ip) if ip.is_unspecified()))
         });
         let clients = if is_for_one_host { clients.to_owned() } else { port(clients) };
-        let place = place(&format!("{address}:{}", port(elections)));
+        let place = parse_peer_address(&format!("{address}:{}", port(elections)));
         let place = place.ok_or_else(|| {
             format!("the joining agent advertises an invalid address: {address} or {elections}")
         })?;
         // A client address in the line opens a plain port, which a TLS-only ensemble must not get.
-        Ok(Server { id: number, places: vec![place], votes, clients: self.client_port.map(|_| clients) })
+        Ok(Server {
+            id: number,
+            addresses: vec![place],
+            votes,
+            client_endpoint: self.client_port.map(|_| clients),
+        })
     }
 }
 
@@ -137,25 +142,25 @@ fn is_loopback(host: &Host) -> bool {
 
 impl Server {
     /// Returns true if `address` (`HOST:PORT`) is one of this member's peer addresses.
-    pub(super) fn is_at(&self, address: &str) -> bool {
-        self.places.iter().any(|place| authority(&place.host, place.peers) == address)
+    pub(super) fn has_address(&self, address: &str) -> bool {
+        self.addresses.iter().any(|place| authority(&place.host, place.quorum_port) == address)
     }
 
     /// Returns this member with a new peer address (`HOST:PORT`), keeping its election and client ports.
-    pub(super) fn moved(self, address: &str) -> Result<Self, String> {
-        let before = self.places.first();
-        let elections = before.map_or(0, |place| place.elections);
-        let place = place(&format!("{address}:{elections}"))
+    pub(super) fn with_address(self, address: &str) -> Result<Self, String> {
+        let before = self.addresses.first();
+        let elections = before.map_or(0, |place| place.election_port);
+        let place = parse_peer_address(&format!("{address}:{elections}"))
             .ok_or_else(|| format!("{address} is not a valid HOST:PORT"))?;
-        let clients = self.clients.map(|clients| {
+        let clients = self.client_endpoint.map(|clients| {
             let at = clients.parse::<Address>().ok().filter(|at| before.is_some_and(|it| it.host == at.host));
             at.and_then(|at| at.port).map_or(clients, |port| authority(&place.host, port.get()))
         });
-        Ok(Self { places: vec![place], clients, ..self })
+        Ok(Self { addresses: vec![place], client_endpoint: clients, ..self })
     }
 }
 
-impl FromStr for List {
+impl FromStr for ZooKeeperMembership {
     type Err = String;
 
     fn from_str(answer: &str) -> Result<Self, String> {
@@ -169,7 +174,7 @@ impl FromStr for List {
         let version = value("version").map_or(Ok(0), |version| u64::from_str_radix(version, 16));
         let servers = answer.lines().filter(|line| line.starts_with("server.")).map(str::parse);
         let list = Self {
-            me,
+            local_id: me,
             version: version.map_err(|_| none("version"))?,
             servers: servers.collect::<Result<_, _>>()?,
             has_groups: answer.lines().any(|line| line.starts_with("group.")),
@@ -190,12 +195,12 @@ impl FromStr for Server {
             let (text, clients) = text.split_once(';').map_or((text, None), |(text, it)| (text, Some(it)));
             let observes = text.strip_suffix(OBSERVER).and_then(|text| text.strip_suffix(':'));
             let participates = text.strip_suffix(PARTICIPANT).and_then(|text| text.strip_suffix(':'));
-            let places = observes.or(participates).unwrap_or(text).split('|').map(place);
+            let places = observes.or(participates).unwrap_or(text).split('|').map(parse_peer_address);
             Some(Self {
                 id: id.parse().ok()?,
-                places: places.collect::<Option<_>>()?,
+                addresses: places.collect::<Option<_>>()?,
                 votes: observes.is_none(),
-                clients: clients.map(str::to_owned),
+                client_endpoint: clients.map(str::to_owned),
             })
         };
         read().ok_or_else(|| format!("invalid server line {line:?}"))
@@ -203,21 +208,21 @@ impl FromStr for Server {
 }
 
 /// Parses a peer address of the form `HOST:PORT:ELECTION`.
-fn place(text: &str) -> Option<Place> {
+fn parse_peer_address(text: &str) -> Option<ZooKeeperPeerAddress> {
     let (rest, elections) = text.rsplit_once(':')?;
     let Address { host, port } = rest.parse().ok()?;
-    Some(Place { host, peers: port?.get(), elections: elections.parse().ok()? })
+    Some(ZooKeeperPeerAddress { host, quorum_port: port?.get(), election_port: elections.parse().ok()? })
 }
 
 impl fmt::Display for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "server.{}=", self.id)?;
-        for (at, place) in self.places.iter().enumerate() {
+        for (at, place) in self.addresses.iter().enumerate() {
             let between = if at == 0 { "" } else { "|" };
-            write!(f, "{between}{}:{}", authority(&place.host, place.peers), place.elections)?;
+            write!(f, "{between}{}:{}", authority(&place.host, place.quorum_port), place.election_port)?;
         }
         write!(f, ":{}", if self.votes { PARTICIPANT } else { OBSERVER })?;
-        self.clients.iter().try_for_each(|clients| write!(f, ";{clients}"))
+        self.client_endpoint.iter().try_for_each(|clients| write!(f, ";{clients}"))
     }
 }
 
@@ -226,7 +231,7 @@ impl From<&Server> for ServerMember {
         Self {
             member: server.id.to_string(),
             name: String::new(),
-            addresses: server.places.iter().map(|it| authority(&it.host, it.peers)).collect(),
+            addresses: server.addresses.iter().map(|it| authority(&it.host, it.quorum_port)).collect(),
             votes: server.votes,
             number: Some(server.id),
             has_run: None,
@@ -240,49 +245,49 @@ mod tests {
     use super::*;
 
     /// A `conf` reply from ZooKeeper 3.8.0, including a member with two networks in the format used since 3.6.
-    const ANSWER: &str = "clientPort=2181\nsecureClientPort=-1\ndataDir=/data/version-2\nserverId=2\npeerType=0\nmembership: \n\
+    const CONF_REPLY: &str = "clientPort=2181\nsecureClientPort=-1\ndataDir=/data/version-2\nserverId=2\npeerType=0\nmembership: \n\
         server.1=10.0.0.1:2888:3888:participant;0.0.0.0:2181\nserver.2=zk-2:2888:3888:observer\n\
         server.3=[::1]:2888:3888|10.0.0.3:2888:3888:participant;2182\nversion=100000012";
 
     #[test]
-    fn a_list_is_read_and_written_as_it_is() {
-        let list: List = ANSWER.parse().unwrap();
-        assert_eq!((list.me, list.version), (2, 0x1_0000_0012));
+    fn member_list_round_trips() {
+        let list: ZooKeeperMembership = CONF_REPLY.parse().unwrap();
+        assert_eq!((list.local_id, list.version), (2, 0x1_0000_0012));
         let lines: Vec<String> = list.servers.iter().map(ToString::to_string).collect();
-        assert_eq!(lines, ANSWER.lines().filter(|line| line.starts_with("server.")).collect::<Vec<_>>());
-        assert_eq!(client_addresses(ANSWER, false), ["10.0.0.1:2181", "zk-2:2181", "[::1]:2182"]);
+        assert_eq!(lines, CONF_REPLY.lines().filter(|line| line.starts_with("server.")).collect::<Vec<_>>());
+        assert_eq!(client_addresses(CONF_REPLY, false), ["10.0.0.1:2181", "zk-2:2181", "[::1]:2182"]);
         let members: Vec<ServerMember> = list.servers.iter().map(ServerMember::from).collect();
         assert_eq!((members[1].votes, &members[1].addresses), (false, &vec!["zk-2:2888".to_owned()]));
         assert_eq!(members[2].addresses, ["[::1]:2888", "10.0.0.3:2888"]);
     }
 
     #[test]
-    fn other_members_are_asked_on_the_tls_port_and_never_on_loopback() {
-        let answer = ANSWER.replace("Port=-1", "Port=2281").replace("0.0.0.0", "127.0.0.1");
+    fn peer_client_address_uses_tls_port_and_avoids_loopback() {
+        let answer = CONF_REPLY.replace("Port=-1", "Port=2281").replace("0.0.0.0", "127.0.0.1");
         assert_eq!(client_addresses(&answer, true), ["10.0.0.1:2281", "zk-2:2281", "[::1]:2281"]);
         assert_eq!(client_addresses(&answer, false), ["10.0.0.1:2181", "zk-2:2181", "[::1]:2182"]);
     }
 
     #[test]
-    fn a_line_without_a_client_port_needs_the_whole_configuration() {
-        let list: List = ANSWER.parse().unwrap();
+    fn member_without_client_port_needs_full_reconfig() {
+        let list: ZooKeeperMembership = CONF_REPLY.parse().unwrap();
         let promoted = Server { votes: true, ..list.servers[1].clone() };
         let expected =
             "server.1=10.0.0.1:2888:3888:participant;0.0.0.0:2181,server.2=zk-2:2888:3888:participant";
         assert_eq!(list.full_replacement(&promoted, Some(3)).unwrap(), expected);
         assert_eq!(list.full_replacement(&list.servers[0], None), None);
-        let hierarchical: List = format!("{ANSWER}\ngroup.1=1:3").parse().unwrap();
+        let hierarchical: ZooKeeperMembership = format!("{CONF_REPLY}\ngroup.1=1:3").parse().unwrap();
         assert_eq!(hierarchical.full_replacement(&promoted, None), None);
     }
 
     fn client_addresses(answer: &str, is_secure: bool) -> Vec<String> {
-        let list: List = answer.parse().unwrap();
+        let list: ZooKeeperMembership = answer.parse().unwrap();
         let addresses = list.servers.iter().map(|server| list.client_address(server, is_secure).unwrap());
         addresses.map(|(host, port)| authority(&host, port)).collect()
     }
 
     #[test]
-    fn what_is_no_list_is_none() {
+    fn rejects_invalid_conf_replies() {
         for (answer, error) in [
             ("", "the configuration has no valid serverId"),
             ("serverId=1\nversion=0", "it is not a member of an ensemble"),
@@ -290,7 +295,7 @@ mod tests {
             ("serverId=1\nserver.1=a:1", "invalid server line \"server.1=a:1\""),
             ("serverId=1\nserver.1=a:1:2;3\nserver.=", "invalid server line \"server.=\""),
         ] {
-            assert_eq!(answer.parse::<List>().unwrap_err(), error);
+            assert_eq!(answer.parse::<ZooKeeperMembership>().unwrap_err(), error);
         }
     }
 }

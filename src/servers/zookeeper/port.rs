@@ -4,11 +4,11 @@ use std::{fmt, time::Duration};
 
 use crate::servers::{
     client::{
-        line_protocol::Lines,
+        line_protocol::LineConnection,
         tls::{self, TlsFiles},
         url::{Schemes, Url},
     },
-    driver::{AskError, Fault, SIGHT_WITHIN},
+    driver::{Fault, PROBE_TIMEOUT, ServerRequestError},
 };
 
 /// `tls://HOST:PORT` selects TLS. A plain port is written without a scheme.
@@ -20,14 +20,18 @@ const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requ
 
 /// One server's client port.
 #[derive(Debug, Clone)]
-pub(super) struct Port {
+pub(super) struct ZooKeeperClient {
     pub(super) url: Url,
     pub(super) files: TlsFiles,
 }
 
-impl Port {
+impl ZooKeeperClient {
     /// Runs a four-letter word on a new connection.
-    pub(super) async fn word(&self, word: &str, within: Duration) -> Result<String, AskError> {
+    pub(super) async fn four_letter_command(
+        &self,
+        word: &str,
+        within: Duration,
+    ) -> Result<String, ServerRequestError> {
         let reply = match tokio::time::timeout(within, self.run(word)).await {
             Ok(reply) => reply,
             Err(_) if self.url.is_secure => Err(Fault::Silent(within)),
@@ -44,7 +48,7 @@ impl Port {
         let mut stream = self.connect().await?;
         let reply = async {
             stream.send(word).await?;
-            stream.until_closed().await
+            stream.read_until_closed().await
         };
         let reply = match reply.await {
             Err(Fault::Broken(error)) if !self.url.is_secure => {
@@ -67,21 +71,25 @@ impl Port {
         Ok(reply)
     }
 
-    pub(super) async fn connect(&self) -> Result<Lines, Fault> {
+    pub(super) async fn connect(&self) -> Result<LineConnection, Fault> {
         // A dead host must not use up the longer timeout that a slow server gets.
-        let stream = tokio::time::timeout(SIGHT_WITHIN, Lines::open(&self.url)).await;
-        let mut stream = stream.unwrap_or(Err(Fault::Silent(SIGHT_WITHIN)))?;
+        let stream = tokio::time::timeout(PROBE_TIMEOUT, LineConnection::open(&self.url)).await;
+        let mut stream = stream.unwrap_or(Err(Fault::Silent(PROBE_TIMEOUT)))?;
         stream.reset_limit(MAX_BYTES);
-        if self.url.is_secure { Box::pin(stream.secured(&self.url, &self.files)).await } else { Ok(stream) }
+        if self.url.is_secure {
+            Box::pin(stream.upgrade_to_tls(&self.url, &self.files)).await
+        } else {
+            Ok(stream)
+        }
     }
 
     /// Adds the address and the request to a fault.
-    pub(super) fn fault(&self, request: &str, fault: Fault) -> AskError {
-        AskError { place: self.to_string(), path: format!(" ({request})"), fault }
+    pub(super) fn fault(&self, request: &str, fault: Fault) -> ServerRequestError {
+        ServerRequestError { place: self.to_string(), path: format!(" ({request})"), fault }
     }
 }
 
-impl fmt::Display for Port {
+impl fmt::Display for ZooKeeperClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.url.is_secure { self.url.fmt(f) } else { f.write_str(&self.url.authority()) }
     }

@@ -1,10 +1,10 @@
 //! The `reconfig` request, sent in its own session over the client protocol (`zookeeper.jute`: length-prefixed frames of big-endian
 //! fields).
 
-use super::port::Port;
+use super::port::ZooKeeperClient;
 use crate::servers::{
-    client::line_protocol::Lines,
-    driver::{AskError, Fault},
+    client::line_protocol::LineConnection,
+    driver::{Fault, ServerRequestError},
 };
 
 /// Name of the request, for errors.
@@ -31,14 +31,18 @@ pub(super) struct Reconfiguration {
 
 /// Applies `change`; `password` is that of the user `super`.
 pub(super) async fn reconfigure(
-    port: &Port,
+    port: &ZooKeeperClient,
     password: Option<&str>,
     change: &Reconfiguration,
-) -> Result<(), AskError> {
-    make(port, password, change).await.map_err(|fault| port.fault(RECONFIGURE, fault))
+) -> Result<(), ServerRequestError> {
+    send_reconfig(port, password, change).await.map_err(|fault| port.fault(RECONFIGURE, fault))
 }
 
-async fn make(port: &Port, password: Option<&str>, change: &Reconfiguration) -> Result<(), Fault> {
+async fn send_reconfig(
+    port: &ZooKeeperClient,
+    password: Option<&str>,
+    change: &Reconfiguration,
+) -> Result<(), Fault> {
     let mut stream = port.connect().await?;
     // The fields are: protocol version, last transaction seen, timeout, session id, session password, read-only flag.
     let greeting = Frame::default().int(0).long(0).int(SESSION_MS).long(0).bytes(&[0; 16]).flag(false);
@@ -46,7 +50,9 @@ async fn make(port: &Port, password: Option<&str>, change: &Reconfiguration) -> 
     if let Some(password) = password {
         let login = format!("super:{password}");
         let frame = Frame::default().int(XID_AUTHENTICATE).int(OP_AUTHENTICATE);
-        accepted(&exchange(&mut stream, frame.int(0).text(Some("digest")).bytes(login.as_bytes())).await?)?;
+        check_reply_code(
+            &exchange(&mut stream, frame.int(0).text(Some("digest")).bytes(login.as_bytes())).await?,
+        )?;
     }
     let Reconfiguration { joining, leaving, members, version } = change;
     let frame = Frame::default().int(1).int(OP_RECONFIGURE);
@@ -55,7 +61,7 @@ async fn make(port: &Port, password: Option<&str>, change: &Reconfiguration) -> 
     let answer = exchange(&mut stream, frame).await?;
     // Ignore errors: the server expires the session anyway.
     exchange(&mut stream, Frame::default().int(2).int(OP_CLOSE)).await.ok();
-    accepted(&answer)
+    check_reply_code(&answer)
 }
 
 /// A builder for a message in ZooKeeper's wire format.
@@ -94,14 +100,14 @@ impl Frame {
 }
 
 /// Sends a frame and reads the reply.
-async fn exchange(stream: &mut Lines, frame: Frame) -> Result<Vec<u8>, Fault> {
+async fn exchange(stream: &mut LineConnection, frame: Frame) -> Result<Vec<u8>, Fault> {
     stream.send_bytes(&Frame::default().bytes(&frame.0).0).await?;
     let length = stream.bytes(4).await?.into_iter().fold(0, |length, byte| length << 8 | u64::from(byte));
     stream.bytes(length).await
 }
 
 /// Checks a reply's error code, which follows the request number and the transaction id.
-fn accepted(reply: &[u8]) -> Result<(), Fault> {
+fn check_reply_code(reply: &[u8]) -> Result<(), Fault> {
     let code = reply.get(12..).and_then(|rest| rest.first_chunk::<4>());
     let code = code.ok_or_else(|| Fault::not_understood("the reply has no error code"))?;
     let refused = |error: &str| Err(Fault::refused(error));

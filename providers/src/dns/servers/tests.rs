@@ -14,23 +14,31 @@ use super::{
     fixture::{LONG_TTL, NameServer, Play},
     *,
 };
-use crate::dns::exchange::Host;
+use crate::dns::exchange::SocketDnsNetwork;
 
 fn name() -> Name {
     Name::from_ascii("m.test.").unwrap()
 }
 
 /// Starts simulated servers with these behaviours, and returns a client for them.
-fn servers(plays: &[Play]) -> (Servers, Vec<NameServer>) {
+fn servers(plays: &[Play]) -> (NameServerPool, Vec<NameServer>) {
     let running: Vec<_> = plays.iter().copied().map(NameServer::start).collect();
-    (Servers::new(Arc::new(Host), Transport::Udp, PACE, running.iter().map(|server| server.addr)), running)
+    (
+        NameServerPool::new(
+            Arc::new(SocketDnsNetwork),
+            Transport::Udp,
+            DEFAULT_TIMEOUTS,
+            running.iter().map(|server| server.addr),
+        ),
+        running,
+    )
 }
 
 /// Returns the result of one query, and the number of queries that each server received, not counting retransmissions.
 /// Errors show each server's position instead of its port.
-async fn ask(plays: &[Play]) -> (Result<Answer, String>, Vec<usize>) {
+async fn query_servers(plays: &[Play]) -> (Result<ConclusiveDnsAnswer, String>, Vec<usize>) {
     let (servers, running) = servers(plays);
-    let answer = servers.ask(&name(), RecordType::A).await.map_err(|error| {
+    let answer = servers.query(&name(), RecordType::A).await.map_err(|error| {
         running.iter().zip(1..).fold(error, |error, (server, position)| {
             error.replace(&format!("{} ", server.addr), &format!("127.0.0.1:{position} "))
         })
@@ -52,15 +60,16 @@ async fn ask_hickory(plays: &[Play], parallel: usize) -> Result<Lookup, NetError
     options.server_ordering_strategy = ServerOrderingStrategy::UserProvidedOrder;
     options.num_concurrent_reqs = parallel;
     // Two attempts together take as long as one of our queries may.
-    (options.timeout, options.attempts) = (PACE.question / 2, 1);
+    (options.timeout, options.attempts) = (DEFAULT_TIMEOUTS.total / 2, 1);
     builder.build()?.lookup(name(), RecordType::A).await
 }
 
 /// Asserts that our failover finds the records with each list of servers, and that hickory alone does not.
 async fn assert_only_ours_resolves(rows: &[&[Play]], parallel: usize) {
-    let results = rows.iter().map(async |plays| tokio::join!(ask(plays), ask_hickory(plays, parallel)));
+    let results =
+        rows.iter().map(async |plays| tokio::join!(query_servers(plays), ask_hickory(plays, parallel)));
     for (plays, ((ours, _), hickory)) in rows.iter().zip(join_all(results).await) {
-        assert!(matches!(ours, Ok(Answer::Records(_))), "{plays:?}: {ours:?}");
+        assert!(matches!(ours, Ok(ConclusiveDnsAnswer::Records(_))), "{plays:?}: {ours:?}");
         assert!(hickory.is_err(), "{plays:?}: {hickory:?}");
     }
 }
@@ -68,7 +77,7 @@ async fn assert_only_ours_resolves(rows: &[&[Play]], parallel: usize) {
 /// Checks that the name resolves in each of these server combinations, in which the C library would also resolve it,
 /// possibly later (resolv.conf(5), multiple name servers).
 #[tokio::test]
-async fn a_good_server_is_found_behind_and_before_bad_ones() {
+async fn resolves_if_any_server_works() {
     use Play::{Closed, Code, Cut, CutUdp, EdnsCode, EdnsSilent, Good, Lame, Lose, NoData, Silent, Slow};
     use ResponseCode::{BADVERS, FormErr, NXDomain, NotImp, Refused, ServFail};
     let fail = Code(ServFail);
@@ -109,13 +118,18 @@ async fn a_good_server_is_found_behind_and_before_bad_ones() {
         &[EdnsSilent],
         &[Play::Malformed, Good],
     ];
-    for (plays, (answer, asked)) in rows.iter().zip(join_all(rows.iter().map(|plays| ask(plays))).await) {
-        assert!(matches!(answer, Ok(Answer::Records(_))), "{plays:?}: {answer:?}, asked {asked:?}");
+    for (plays, (answer, asked)) in
+        rows.iter().zip(join_all(rows.iter().map(|plays| query_servers(plays))).await)
+    {
+        assert!(
+            matches!(answer, Ok(ConclusiveDnsAnswer::Records(_))),
+            "{plays:?}: {answer:?}, asked {asked:?}"
+        );
     }
 }
 
 #[tokio::test]
-async fn servers_are_asked_in_their_order_and_no_more_than_needed() {
+async fn queries_servers_in_order_until_one_answers() {
     use Play::{Code, EdnsCode, Good, NoData, Silent};
     use ResponseCode::{FormErr, NXDomain, ServFail};
     let rows = [
@@ -129,7 +143,7 @@ async fn servers_are_asked_in_their_order_and_no_more_than_needed() {
         (vec![EdnsCode(FormErr)], vec![2]),
         (vec![Silent, Code(NXDomain)], vec![2, 1]),
     ];
-    let asked = join_all(rows.iter().map(|(plays, _)| ask(plays))).await;
+    let asked = join_all(rows.iter().map(|(plays, _)| query_servers(plays))).await;
     for ((plays, times), (answer, asked)) in rows.into_iter().zip(asked) {
         assert_eq!(asked, times, "{plays:?}: {answer:?}");
     }
@@ -137,7 +151,7 @@ async fn servers_are_asked_in_their_order_and_no_more_than_needed() {
 
 /// Checks that once the first query of a poll has found a server unresponsive, later queries do not wait for it.
 #[tokio::test]
-async fn a_silent_server_is_asked_last_from_then_on() {
+async fn unresponsive_server_is_tried_last_in_later_queries() {
     let (servers, running) = servers(&[Play::Silent, Play::Good]);
     let names = resolve_twenty_names(&servers).await;
     assert!(running[0].queries().iter().all(|query| query.name == names[0]), "{:?}", running[0].queries());
@@ -152,25 +166,25 @@ async fn edns_is_not_used_again_with_a_server_that_ignores_it() {
     assert_eq!(running[0].queries().iter().filter(|query| query.has_edns).count(), 1);
 }
 
-async fn resolve_twenty_names(servers: &Servers) -> Vec<Name> {
+async fn resolve_twenty_names(servers: &NameServerPool) -> Vec<Name> {
     let names: Vec<_> = (0..20).map(|n| Name::from_ascii(format!("m{n}.test.")).unwrap()).collect();
     for name in &names {
-        assert!(matches!(servers.ask(name, RecordType::A).await, Ok(Answer::Records(_))));
+        assert!(matches!(servers.query(name, RecordType::A).await, Ok(ConclusiveDnsAnswer::Records(_))));
     }
     names
 }
 
 #[tokio::test]
-async fn when_nobody_has_records() {
+async fn returns_negative_answer_or_error_if_no_server_has_records() {
     use Play::{Closed, Code, Cut, Lame, NoData, Silent};
     use ResponseCode::{BADVERS, NXDomain, Refused, ServFail};
-    let absent = |absence| Ok(Answer::Absent(absence));
-    let nobody = |said: &str| Err(format!("no name server answers for m.test.: {said}"));
+    let absent = |absence| Ok(ConclusiveDnsAnswer::Negative(absence));
+    let nobody = |message: &str| Err(format!("no name server answers for m.test.: {message}"));
     let rows = [
-        (vec![Code(ServFail), Code(NXDomain)], absent(Absence::Name)),
-        (vec![Silent, Code(NXDomain)], absent(Absence::Name)),
-        (vec![Lame, NoData], absent(Absence::Records)),
-        (vec![Lame, Lame], absent(Absence::Records)),
+        (vec![Code(ServFail), Code(NXDomain)], absent(NegativeAnswerKind::NxDomain)),
+        (vec![Silent, Code(NXDomain)], absent(NegativeAnswerKind::NxDomain)),
+        (vec![Lame, NoData], absent(NegativeAnswerKind::NoData)),
+        (vec![Lame, Lame], absent(NegativeAnswerKind::NoData)),
         (vec![Lame, Silent], nobody("127.0.0.1:1 returned an empty response, 127.0.0.1:2 did not respond")),
         (
             vec![Code(Refused), Closed, Silent],
@@ -190,7 +204,7 @@ async fn when_nobody_has_records() {
             nobody("127.0.0.1:1 sent a truncated response and the TCP retry failed (connection refused)"),
         ),
     ];
-    let asked = join_all(rows.iter().map(|(plays, _)| ask(plays))).await;
+    let asked = join_all(rows.iter().map(|(plays, _)| query_servers(plays))).await;
     for ((plays, outcome), (answer, asked)) in rows.into_iter().zip(asked) {
         assert_eq!(answer, outcome, "{plays:?}, asked {asked:?}");
     }
@@ -198,7 +212,7 @@ async fn when_nobody_has_records() {
 
 #[tokio::test]
 async fn a_malformed_response_is_reported_with_its_server() {
-    let error = ask(&[Play::Malformed]).await.0.unwrap_err();
+    let error = query_servers(&[Play::Malformed]).await.0.unwrap_err();
     assert!(error.contains("127.0.0.1:1 sent an invalid response: "), "{error}");
 }
 
@@ -208,10 +222,11 @@ async fn a_dropped_query_leaves_no_tasks() {
     let tasks = || Handle::current().metrics().num_alive_tasks();
     for transport in [Transport::Udp, Transport::Tcp] {
         let server = NameServer::start(Play::Silent);
-        let servers = Servers::new(Arc::new(Host), transport, PACE, [server.addr]);
+        let servers =
+            NameServerPool::new(Arc::new(SocketDnsNetwork), transport, DEFAULT_TIMEOUTS, [server.addr]);
         let (before, name) = (tasks(), name());
         tokio::select! {
-            answer = servers.ask(&name, RecordType::A) => panic!("{transport:?}: {answer:?}"),
+            answer = servers.query(&name, RecordType::A) => panic!("{transport:?}: {answer:?}"),
             () = until(|| !server.queries().is_empty() && tasks() > before) => {}
         }
         until(|| tasks() == before).await;
@@ -227,7 +242,7 @@ async fn until(condition: impl Fn() -> bool) {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PACE.question, wait).await.unwrap();
+    timeout(DEFAULT_TIMEOUTS.total, wait).await.unwrap();
 }
 
 #[tokio::test]
@@ -253,7 +268,7 @@ async fn hickory_alone_misses_answers_of_a_single_server() {
     assert_only_ours_resolves(&[&[EdnsCode(ResponseCode::FormErr)], &[EdnsSilent], &[Oversized]], 1).await;
 }
 
-/// `when_nobody_has_records` checks our messages for the same servers.
+/// `returns_negative_answer_or_error_if_no_server_has_records` checks our messages for the same servers.
 #[tokio::test]
 async fn hickory_alone_loses_the_cause_of_a_failure() {
     let (closed, refused, cut) = tokio::join!(
@@ -268,8 +283,9 @@ async fn hickory_alone_loses_the_cause_of_a_failure() {
 
 #[tokio::test]
 async fn hickory_alone_returns_unrelated_records_and_caps_ttls() {
-    let ((ours, _), hickory) = tokio::join!(ask(&[Play::Unrelated]), ask_hickory(&[Play::Unrelated], 1));
-    let Ok(Answer::Records(ours)) = ours else { panic!("{ours:?}") };
+    let ((ours, _), hickory) =
+        tokio::join!(query_servers(&[Play::Unrelated]), ask_hickory(&[Play::Unrelated], 1));
+    let Ok(ConclusiveDnsAnswer::Records(ours)) = ours else { panic!("{ours:?}") };
     assert_eq!(ours.iter().map(|record| record.ttl).collect::<Vec<_>>(), [LONG_TTL]);
     let hickory = hickory.unwrap();
     assert!(hickory.answers().iter().any(|record| record.name != name()), "{hickory:?}");

@@ -2,13 +2,13 @@
 //!
 //! A state consists of the member list, each server's ordinal, the highest ordinal persisted by each agent, and the set
 //! of live agents. Any live voter's agent may act as the leader's agent. It gets responses from any set of live voters'
-//! agents, and does whatever [`Numbers`] allows.
+//! agents, and does whatever [`PersistedOrdinals`] allows.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::admission::{
-    Kind, List, Listed, Numbers, Seen,
-    fixture::{CHRONIK, id, listed, member},
+    ClusterMemberEntry, ClusterMemberList, ObservedHealth, PersistedOrdinals, ReconfigCapabilities,
+    fixture::{CHRONIK, id, member, member_entry},
     majority::majority,
 };
 
@@ -17,66 +17,66 @@ const SERVERS: usize = 5;
 
 /// The variant of the rules to check: the correct one or a mutant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum OrdinalRuleVariant {
     /// The production rules.
-    Ruled,
+    Production,
     /// Mutant: the leader's agent uses only its own persisted ordinal, and queries no other agent.
-    AsksNobody,
+    QueriesNoAgents,
     /// Mutant: a removal does not wait for the highest ordinal to be persisted.
     NoWait,
     /// Mutant: a change may be based on the previous member list.
-    OldList,
+    StaleList,
     /// Mutant: a change may be based on the previous member list, but the server rejects an ordinal that is in use.
-    OldListRefused,
+    StaleListWithInUseCheck,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct State {
+struct OrdinalModelState {
     list: BTreeSet<usize>,
-    before: BTreeSet<usize>,
-    numbers: [u16; SERVERS],
+    previous_list: BTreeSet<usize>,
+    ordinals: [u16; SERVERS],
     on_disk: [u16; SERVERS],
     alive: BTreeSet<usize>,
     crashes: u8,
 }
 
-impl State {
-    fn first() -> Self {
+impl OrdinalModelState {
+    fn initial() -> Self {
         let founders: BTreeSet<usize> = (0..FOUNDERS).collect();
         Self {
             list: founders.clone(),
-            before: founders,
-            numbers: [1, 2, 3, 0, 0],
+            previous_list: founders,
+            ordinals: [1, 2, 3, 0, 0],
             on_disk: [3, 3, 3, 0, 0],
             alive: (0..SERVERS).collect(),
             crashes: 1,
         }
     }
 
-    fn has_a_number_twice(&self) -> bool {
-        let given: Vec<_> = self.numbers.iter().filter(|number| **number > 0).collect();
+    fn has_duplicate_ordinal(&self) -> bool {
+        let given: Vec<_> = self.ordinals.iter().filter(|number| **number > 0).collect();
         given.iter().collect::<BTreeSet<_>>().len() < given.len()
     }
 
-    fn list_of(&self, voters: &BTreeSet<usize>) -> List {
-        let kind: Kind = CHRONIK;
-        let voter = |server: &usize| Listed {
-            number: Some(self.numbers[*server]),
-            ..listed(*server, true, Seen::CaughtUp)
+    fn list_of(&self, voters: &BTreeSet<usize>) -> ClusterMemberList {
+        let kind: ReconfigCapabilities = CHRONIK;
+        let voter = |server: &usize| ClusterMemberEntry {
+            number: Some(self.ordinals[*server]),
+            ..member_entry(*server, true, ObservedHealth::CaughtUp)
         };
         let members = voters.iter().map(|server| (member(*server), voter(server))).collect();
-        List { kind, version: None, members }
+        ClusterMemberList { kind, version: None, members }
     }
 
-    fn next(&self, way: Way) -> Vec<(Self, String)> {
+    fn successors(&self, way: OrdinalRuleVariant) -> Vec<(Self, String)> {
         let here: BTreeSet<usize> = self.list.intersection(&self.alive).copied().collect();
         if here.len() < majority(self.list.len()) {
             return Vec::new();
         }
         let mut out = Vec::new();
         let heard: BTreeSet<u16> =
-            here.iter().flat_map(|server| [self.on_disk[*server], self.numbers[*server]]).collect();
-        let numbers_of_voters = self.list.iter().map(|server| self.numbers[*server]).max();
+            here.iter().flat_map(|server| [self.on_disk[*server], self.ordinals[*server]]).collect();
+        let numbers_of_voters = self.list.iter().map(|server| self.ordinals[*server]).max();
         for agent in &here {
             for number in heard.iter().filter(|number| **number > self.on_disk[*agent]) {
                 let is_heard = here.iter().any(|other| self.on_disk[*other] == *number);
@@ -93,11 +93,11 @@ impl State {
             }
         }
         let mut lists = vec![(&self.list, "")];
-        if matches!(way, Way::OldList | Way::OldListRefused) {
-            lists.push((&self.before, " by the list before"));
+        if matches!(way, OrdinalRuleVariant::StaleList | OrdinalRuleVariant::StaleListWithInUseCheck) {
+            lists.push((&self.previous_list, " by the list before"));
         }
         for (seen, tag) in lists {
-            for (asked, numbers) in self.answers(&here, way) {
+            for (asked, numbers) in self.possible_responses(&here, way) {
                 let list = self.list_of(seen);
                 out.extend(
                     self.admission(way, &list, &numbers)
@@ -111,46 +111,64 @@ impl State {
     }
 
     /// Returns every set of agents that could have responded, with their responses.
-    fn answers(&self, here: &BTreeSet<usize>, way: Way) -> Vec<(BTreeSet<usize>, Numbers)> {
+    fn possible_responses(
+        &self,
+        here: &BTreeSet<usize>,
+        way: OrdinalRuleVariant,
+    ) -> Vec<(BTreeSet<usize>, PersistedOrdinals)> {
         let sets = (1_u32..1 << SERVERS).map(|bits| (0..SERVERS).filter(|at| bits >> at & 1 == 1).collect());
         let sets = sets.filter(|set: &BTreeSet<usize>| set.is_subset(here));
         let on_disk = |server: &usize| (id(*server), self.on_disk[*server]);
         let mut out = Vec::new();
-        for set in sets.filter(|set| way != Way::AsksNobody || set.len() == 1) {
+        for set in sets.filter(|set| way != OrdinalRuleVariant::QueriesNoAgents || set.len() == 1) {
             let mut on_disk: BTreeMap<_, _> = set.iter().map(on_disk).collect();
-            if way == Way::AsksNobody {
+            if way == OrdinalRuleVariant::QueriesNoAgents {
                 // Pretend that every agent responded with this agent's persisted ordinal.
                 let own = self.on_disk[*set.first().unwrap()];
                 on_disk = (0..SERVERS).map(|server| (id(server), own)).collect();
             }
-            out.push((set, Numbers { on_disk }));
+            out.push((set, PersistedOrdinals { on_disk }));
         }
         out
     }
 
-    fn admission(&self, way: Way, list: &List, numbers: &Numbers) -> Option<(Self, String)> {
-        let newcomer = (FOUNDERS..SERVERS).find(|server| self.numbers[*server] == 0)?;
+    fn admission(
+        &self,
+        way: OrdinalRuleVariant,
+        list: &ClusterMemberList,
+        numbers: &PersistedOrdinals,
+    ) -> Option<(Self, String)> {
+        let joiner = (FOUNDERS..SERVERS).find(|server| self.ordinals[*server] == 0)?;
         let number = numbers.next(list).ok()?;
-        let is_in_use = self.list.iter().any(|server| self.numbers[*server] == number);
-        if way == Way::OldListRefused && is_in_use {
+        let is_in_use = self.list.iter().any(|server| self.ordinals[*server] == number);
+        if way == OrdinalRuleVariant::StaleListWithInUseCheck && is_in_use {
             return None;
         }
-        let mut next = Self { before: self.list.clone(), ..self.clone() };
-        next.list.insert(newcomer);
-        next.numbers[newcomer] = number;
-        Some((next, format!("admit {newcomer} as {number}")))
+        let mut next = Self { previous_list: self.list.clone(), ..self.clone() };
+        next.list.insert(joiner);
+        next.ordinals[joiner] = number;
+        Some((next, format!("admit {joiner} as {number}")))
     }
 
-    fn removals(&self, way: Way, list: &List, numbers: &Numbers) -> Vec<(Self, String)> {
+    fn removals(
+        &self,
+        way: OrdinalRuleVariant,
+        list: &ClusterMemberList,
+        numbers: &PersistedOrdinals,
+    ) -> Vec<(Self, String)> {
         let mut out = Vec::new();
         for removed in &self.list {
-            let mut next = Self { before: self.list.clone(), ..self.clone() };
+            let mut next = Self { previous_list: self.list.clone(), ..self.clone() };
             next.list.remove(removed);
             next.alive.remove(removed);
             let stay = next.list.len();
             let up = next.list.intersection(&next.alive).count();
-            let told = way == Way::NoWait || way == Way::AsksNobody && self.is_told(numbers, list, *removed);
-            let may = told || way != Way::AsksNobody && numbers.may_remove(list, &member(*removed)).is_ok();
+            let told = way == OrdinalRuleVariant::NoWait
+                || way == OrdinalRuleVariant::QueriesNoAgents
+                    && self.is_persisted_by_majority(numbers, list, *removed);
+            let may = told
+                || way != OrdinalRuleVariant::QueriesNoAgents
+                    && numbers.may_remove(list, &member(*removed)).is_ok();
             if stay > 1 && up >= majority(stay) && may {
                 out.push((next, format!("remove {removed}")));
             }
@@ -160,7 +178,12 @@ impl State {
 
     /// Returns true if a majority of the remaining voters has actually persisted the highest ordinal known to the
     /// removing agent.
-    fn is_told(&self, numbers: &Numbers, list: &List, removed: usize) -> bool {
+    fn is_persisted_by_majority(
+        &self,
+        numbers: &PersistedOrdinals,
+        list: &ClusterMemberList,
+        removed: usize,
+    ) -> bool {
         let highest = numbers.highest(list);
         let stay: Vec<_> = self.list.iter().filter(|server| **server != removed).collect();
         let has = |server: &&&usize| self.alive.contains(**server) && self.on_disk[***server] >= highest;
@@ -169,11 +192,11 @@ impl State {
 }
 
 /// Returns the number of states explored, and a trace that assigns an ordinal twice if there is one.
-fn explore(way: Way) -> (usize, Option<String>) {
-    let mut seen = BTreeMap::from([(State::first(), None)]);
-    let mut queue = VecDeque::from([State::first()]);
+fn explore(way: OrdinalRuleVariant) -> (usize, Option<String>) {
+    let mut seen = BTreeMap::from([(OrdinalModelState::initial(), None)]);
+    let mut queue = VecDeque::from([OrdinalModelState::initial()]);
     while let Some(state) = queue.pop_front() {
-        if state.has_a_number_twice() {
+        if state.has_duplicate_ordinal() {
             let mut names = Vec::new();
             let mut at = state;
             while let Some(Some((from, name))) = seen.get(&at).cloned() {
@@ -183,7 +206,7 @@ fn explore(way: Way) -> (usize, Option<String>) {
             names.reverse();
             return (seen.len(), Some(names.join(" > ")));
         }
-        for (next, name) in state.next(way) {
+        for (next, name) in state.successors(way) {
             if !seen.contains_key(&next) {
                 seen.insert(next.clone(), Some((state.clone(), name)));
                 queue.push_back(next);
@@ -194,13 +217,18 @@ fn explore(way: Way) -> (usize, Option<String>) {
 }
 
 #[test]
-fn a_number_is_never_given_twice() {
-    assert_eq!(explore(Way::Ruled), (20492, None));
+fn ordinal_is_never_assigned_twice() {
+    assert_eq!(explore(OrdinalRuleVariant::Production), (20492, None));
 }
 
 #[test]
-fn each_rule_about_numbers_is_missed() {
-    for way in [Way::AsksNobody, Way::NoWait, Way::OldList, Way::OldListRefused] {
+fn disabling_an_ordinal_rule_causes_reuse() {
+    for way in [
+        OrdinalRuleVariant::QueriesNoAgents,
+        OrdinalRuleVariant::NoWait,
+        OrdinalRuleVariant::StaleList,
+        OrdinalRuleVariant::StaleListWithInUseCheck,
+    ] {
         let (states, trace) = explore(way);
         println!("{way:?}: {states} states: {trace:?}");
         assert!(trace.is_some(), "{way:?}: {states} states");

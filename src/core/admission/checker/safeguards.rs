@@ -7,11 +7,12 @@
 use std::{collections::BTreeSet, time::Instant};
 
 use crate::admission::{
-    Admission, Answer, Ask, Away, Change, Life, Look, Safeguards, Seen, Wait,
-    fixture::{self, CHRONIK, ETCD, ZOOKEEPER, id, listed, member},
-    judge::Judge,
+    AbsenceReason, Admission, AgentLiveness, Change, ClusterObservation, MembershipWaitReason,
+    ObservedHealth, OperatorRequest, RequestEvaluation, Safeguards,
+    fixture::{self, CHRONIK, ETCD, ZOOKEEPER, id, member, member_entry},
+    judge::PolicyEvaluator,
     rule::Rules,
-    times::LOOKS_APART,
+    times::MAX_OBSERVATION_GAP,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,19 +23,19 @@ enum Mutant {
     IgnoreReplication,
 }
 
-/// Observes `look` until every timeout has expired.
-fn settled(look: &Look, safeguards: &Safeguards) -> (Admission, Instant) {
+/// Observes `observation` until every timeout has expired.
+fn observe_past_timeouts(observation: &ClusterObservation, safeguards: &Safeguards) -> (Admission, Instant) {
     let (mut admission, mut now) = (Admission::default(), fixture::start());
     for _ in 0..3 {
-        now += LOOKS_APART;
-        admission.times.observe(&safeguards.assume_up(look), now);
+        now += MAX_OBSERVATION_GAP;
+        admission.timers.observe(&safeguards.assume_up(observation), now);
     }
     (admission, now)
 }
 
 /// Every cluster of two to five voters, with a joining server and optionally a learner, as it is and as the leader observes it.
 /// Each member except the leader is up or down, hidden or not, with its agent alive or failed.
-fn clusters() -> impl Iterator<Item = (Look, Look, Safeguards)> {
+fn clusters() -> impl Iterator<Item = (ClusterObservation, ClusterObservation, Safeguards)> {
     let shapes = [ETCD, ZOOKEEPER, CHRONIK].into_iter().flat_map(|kind| {
         let sizes = [(2, 0), (3, 0), (3, 1), (4, 0), (4, 1), (5, 0)].into_iter();
         sizes.filter(move |(_, learners)| *learners <= kind.learner_room).map(move |size| (kind, size))
@@ -44,17 +45,18 @@ fn clusters() -> impl Iterator<Item = (Look, Look, Safeguards)> {
         (0..1_usize << (3 * (members - 1))).map(move |bits| {
             let has = |server: usize, bit: usize| bits >> (3 * (server - 1) + bit) & 1 == 1;
             let mut truth = fixture::look(kind, members, 1);
-            truth.settings.replace_failed = Some(LOOKS_APART);
+            truth.settings.replace_failed = Some(MAX_OBSERVATION_GAP);
             for server in 1..members {
-                let seen = if has(server, 0) { Seen::Down } else { Seen::CaughtUp };
-                truth.list.members.insert(member(server), listed(server, server < voters, seen));
+                let seen = if has(server, 0) { ObservedHealth::Down } else { ObservedHealth::CaughtUp };
+                truth.list.members.insert(member(server), member_entry(server, server < voters, seen));
                 if has(server, 1) {
-                    truth.agents.get_mut(&id(server)).unwrap().life = Life::AwayForAll(Away::Failed);
+                    truth.agents.get_mut(&id(server)).unwrap().life =
+                        AgentLiveness::AwayForAll(AbsenceReason::Failed);
                 }
             }
             let (mut observed, mut safeguards) = (truth.clone(), Safeguards::default());
             for server in (1..members).filter(|server| has(*server, 2)) {
-                fixture::down(&mut observed, server, false);
+                fixture::mark_down(&mut observed, server, false);
                 safeguards.unknown.insert(member(server), "permission denied".to_owned());
             }
             (truth, observed, safeguards)
@@ -63,52 +65,59 @@ fn clusters() -> impl Iterator<Item = (Look, Look, Safeguards)> {
 }
 
 /// Returns the first change or advice that the true state does not justify.
-fn unjustified(mutant: Mutant) -> Option<String> {
+fn find_unjustified_change(mutant: Mutant) -> Option<String> {
     clusters().find_map(|(truth, observed, safeguards)| {
-        let (look, safeguards) = match mutant {
+        let (observation, safeguards) = match mutant {
             Mutant::UnknownIsDown => (observed, Safeguards::default()),
             Mutant::UnknownIsUp => (safeguards.assume_up(&observed), Safeguards::default()),
             _ => (observed, safeguards),
         };
-        let (mut informed, then) = settled(&truth, &Safeguards::default());
-        let allowed = Judge::new(&truth, &informed.times, then, Rules::ALL).steps();
-        let (mut admission, now) = settled(&look, &safeguards);
-        let (outlook, _) = admission.reconcile(&look, &safeguards, now);
-        if let Some(step) = outlook.step.filter(|step| !allowed.contains(step)) {
+        let (mut informed, then) = observe_past_timeouts(&truth, &Safeguards::default());
+        let allowed = PolicyEvaluator::new(&truth, &informed.timers, then, Rules::ALL).allowed_steps();
+        let (mut admission, now) = observe_past_timeouts(&observation, &safeguards);
+        let (outcome, _) = admission.reconcile(&observation, &safeguards, now);
+        if let Some(step) = outcome.step.filter(|step| !allowed.contains(step)) {
             return Some(format!("{} with {safeguards:?} in {truth:?}", step.change));
         }
         if truth.tally().has_quorum()
-            && outlook.waits.values().any(|it| matches!(it, Wait::QuorumLost { .. }))
+            && outcome.waits.values().any(|it| matches!(it, MembershipWaitReason::QuorumLost { .. }))
         {
             return Some(format!("false loss of quorum with {safeguards:?} in {truth:?}"));
         }
         let joining = id(truth.list.members.len());
-        [Ask::Remove(member(0)), Ask::Remove(member(1)), Ask::Replace(member(1)), Ask::Add(joining)]
-            .into_iter()
-            .find(|ask| {
-                matches!(admission.request(ask, &look, &safeguards, now), Ok(Ok(Answer::Does(_))))
-                    && !matches!(informed.ask(ask, &truth, then), Ok(Answer::Does(_)))
-            })
-            .map(|ask| format!("{ask:?} with {safeguards:?} in {truth:?}"))
+        [
+            OperatorRequest::Remove(member(0)),
+            OperatorRequest::Remove(member(1)),
+            OperatorRequest::Replace(member(1)),
+            OperatorRequest::Add(joining),
+        ]
+        .into_iter()
+        .find(|ask| {
+            matches!(
+                admission.request(ask, &observation, &safeguards, now),
+                Ok(Ok(RequestEvaluation::Does(_)))
+            ) && !matches!(informed.ask(ask, &truth, then), Ok(RequestEvaluation::Does(_)))
+        })
+        .map(|ask| format!("{ask:?} with {safeguards:?} in {truth:?}"))
     })
 }
 
 #[test]
-fn an_unknown_member_never_justifies_a_change() {
-    assert_eq!(unjustified(Mutant::None), None);
-    assert!(unjustified(Mutant::UnknownIsDown).is_some());
-    assert!(unjustified(Mutant::UnknownIsUp).is_some());
+fn unknown_member_never_justifies_a_change() {
+    assert_eq!(find_unjustified_change(Mutant::None), None);
+    assert!(find_unjustified_change(Mutant::UnknownIsDown).is_some());
+    assert!(find_unjustified_change(Mutant::UnknownIsUp).is_some());
 }
 
 #[test]
-fn a_dead_voter_is_replaced_if_the_unknown_member_makes_no_difference() {
-    let mut look = fixture::look(CHRONIK, 5, 1);
-    look.settings.replace_failed = Some(LOOKS_APART);
-    [3, 4].into_iter().for_each(|server| fixture::down(&mut look, server, true));
+fn dead_voter_is_replaced_if_unknown_member_makes_no_difference() {
+    let mut observation = fixture::look(CHRONIK, 5, 1);
+    observation.settings.replace_failed = Some(MAX_OBSERVATION_GAP);
+    [3, 4].into_iter().for_each(|server| fixture::mark_down(&mut observation, server, true));
     let safeguards = Safeguards { unknown: [(member(3), String::new())].into(), replication_pending: None };
-    let (mut admission, now) = settled(&look, &safeguards);
-    let (outlook, _) = admission.reconcile(&look, &safeguards, now);
-    assert!(matches!(outlook.step.unwrap().change, Change::Remove(voter, _) if voter.id == member(4)));
+    let (mut admission, now) = observe_past_timeouts(&observation, &safeguards);
+    let (outcome, _) = admission.reconcile(&observation, &safeguards, now);
+    assert!(matches!(outcome.step.unwrap().change, Change::Remove(voter, _) if voter.id == member(4)));
 }
 
 /// A host in the replication model.
@@ -127,24 +136,26 @@ type Fleet = ([Host; 6], bool);
 /// Returns the states one event after `fleet`. The operator asks to remove any original host whenever there are three
 /// voters.
 fn successors((hosts, crashed): Fleet, mutant: Mutant) -> Vec<Fleet> {
-    let mut look = fixture::look(CHRONIK, 3, 3);
-    look.settings.replace_failed = Some(LOOKS_APART);
+    let mut observation = fixture::look(CHRONIK, 3, 3);
+    observation.settings.replace_failed = Some(MAX_OBSERVATION_GAP);
     for (server, host) in hosts.into_iter().enumerate() {
-        look.list.members.insert(member(server), listed(server, true, Seen::CaughtUp));
+        observation.list.members.insert(member(server), member_entry(server, true, ObservedHealth::CaughtUp));
         match host {
-            Host::Crashed => fixture::down(&mut look, server, true),
-            Host::Joining | Host::Removed => drop(look.list.members.remove(&member(server))),
+            Host::Crashed => fixture::mark_down(&mut observation, server, true),
+            Host::Joining | Host::Removed => drop(observation.list.members.remove(&member(server))),
             Host::Empty | Host::Replica => {}
         }
     }
-    look.agents.retain(|node, _| (0..6).any(|server| id(server) == *node && hosts[server] != Host::Removed));
+    observation
+        .agents
+        .retain(|node, _| (0..6).any(|server| id(server) == *node && hosts[server] != Host::Removed));
     let pending = hosts.contains(&Host::Empty) && mutant != Mutant::IgnoreReplication;
     let safeguards = Safeguards { replication_pending: pending.then(String::new), ..Safeguards::default() };
-    let (mut admission, now) = settled(&look, &safeguards);
-    let mut steps = Vec::from_iter(admission.reconcile(&look, &safeguards, now).0.step);
-    for server in (0..3).filter(|_| look.tally().voters == 3) {
-        if let Ok(Ok(Answer::Does(plan))) =
-            admission.request(&Ask::Remove(member(server)), &look, &safeguards, now)
+    let (mut admission, now) = observe_past_timeouts(&observation, &safeguards);
+    let mut steps = Vec::from_iter(admission.reconcile(&observation, &safeguards, now).0.step);
+    for server in (0..3).filter(|_| observation.tally().voters == 3) {
+        if let Ok(Ok(RequestEvaluation::Does(plan))) =
+            admission.request(&OperatorRequest::Remove(member(server)), &observation, &safeguards, now)
         {
             steps.push(plan.step);
         }

@@ -5,11 +5,11 @@ use std::fmt;
 /// Combined condition of a server and its agent. The variant order follows the reference model, and decides which of
 /// two removed voters gives up its place in the baseline first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Is {
+pub(super) enum ModelServerCondition {
     /// The server does not exist yet.
     Absent,
     /// A voter that has lost its disk and has no data.
-    Blank,
+    DataLost,
     /// A running learner that has not caught up. Only in fine-grained instances.
     CatchingUp,
     /// A dead learner. Only in fine-grained instances.
@@ -54,7 +54,7 @@ pub(super) enum Is {
     Ended,
 }
 
-impl Is {
+impl ModelServerCondition {
     /// Returns true for a running voter.
     pub(super) fn is_up(self) -> bool {
         matches!(self, Self::Voter | Self::UpAgain | Self::Leaving | Self::Stopping)
@@ -62,7 +62,7 @@ impl Is {
 
     /// Returns true for a voter that has run before and is now down.
     pub(super) fn is_down(self) -> bool {
-        self.is_gone() || matches!(self, Self::ServerDown | Self::Blank)
+        self.is_gone() || matches!(self, Self::ServerDown | Self::DataLost)
     }
 
     /// Returns true for a voter whose server and agent are both down.
@@ -91,13 +91,13 @@ impl Is {
     }
 
     /// Returns the condition of a member after its removal.
-    pub(super) fn removed(self) -> Self {
+    pub(super) fn after_removal(self) -> Self {
         match self {
             Self::Down | Self::DownLong => Self::Removed,
             Self::Lost | Self::LostLong => Self::RemovedLost,
             Self::Pending | Self::NewLearner => Self::Joiner,
             Self::PendingDead | Self::DeadLearner | Self::Stopping | Self::Leaving => Self::Ended,
-            Self::Voter | Self::UpAgain | Self::ServerDown | Self::Blank => Self::RemovedBack,
+            Self::Voter | Self::UpAgain | Self::ServerDown | Self::DataLost => Self::RemovedBack,
             other => other,
         }
     }
@@ -106,11 +106,11 @@ impl Is {
 /// One server in a model state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Server {
-    pub(super) is: Is,
+    pub(super) condition: ModelServerCondition,
     /// True if the server is in the baseline: the voter set as of the last time that all voters were up.
     pub(super) in_baseline: bool,
     /// True if the latest membership change affected this server.
-    pub(super) is_last: bool,
+    pub(super) was_changed_last: bool,
 }
 
 /// A model state. Servers are kept sorted, so that symmetric states compare equal.
@@ -128,34 +128,40 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn conditions(&self) -> Vec<Is> {
-        self.servers.iter().map(|server| server.is).collect()
+    pub(super) fn conditions(&self) -> Vec<ModelServerCondition> {
+        self.servers.iter().map(|server| server.condition).collect()
     }
 
     /// Applies new server conditions, then updates the baseline, the marker of the latest change and the sort order.
-    pub(super) fn changed(mut self, changes: &[(usize, Is)], last: Option<usize>) -> Self {
+    pub(super) fn with_changes(
+        mut self,
+        changes: &[(usize, ModelServerCondition)],
+        last: Option<usize>,
+    ) -> Self {
         let servers = &mut self.servers;
         for (at, is) in changes {
             // A new running voter takes a removed voter's place in the baseline.
-            let was_new = servers[*at].is.is_learner() || servers[*at].is == Is::Pending;
-            let removed = servers.iter().position(|server| server.is.is_removed() && server.in_baseline);
-            if let Some(removed) = removed.filter(|_| was_new && *is == Is::Voter) {
+            let was_new = servers[*at].condition.is_learner()
+                || servers[*at].condition == ModelServerCondition::Pending;
+            let removed =
+                servers.iter().position(|server| server.condition.is_removed() && server.in_baseline);
+            if let Some(removed) = removed.filter(|_| was_new && *is == ModelServerCondition::Voter) {
                 servers[removed].in_baseline = false;
                 servers[*at].in_baseline = true;
             }
-            servers[*at].in_baseline &= *is != Is::Ended;
-            servers[*at].is = *is;
+            servers[*at].in_baseline &= *is != ModelServerCondition::Ended;
+            servers[*at].condition = *is;
         }
         if let Some(last) = last {
-            servers.iter_mut().enumerate().for_each(|(at, server)| server.is_last = at == last);
+            servers.iter_mut().enumerate().for_each(|(at, server)| server.was_changed_last = at == last);
         }
-        let voters = servers.iter().filter(|server| server.is.is_voter());
-        let is_whole = voters.clone().all(|voter| voter.is.is_up())
+        let voters = servers.iter().filter(|server| server.condition.is_voter());
+        let is_whole = voters.clone().all(|voter| voter.condition.is_up())
             && voters.count() >= servers.iter().filter(|server| server.in_baseline).count();
         if is_whole {
-            servers.iter_mut().for_each(|server| server.in_baseline = server.is.is_voter());
+            servers.iter_mut().for_each(|server| server.in_baseline = server.condition.is_voter());
         }
-        self.admitter_is_gone &= servers.iter().any(|server| server.is.is_pending());
+        self.admitter_is_gone &= servers.iter().any(|server| server.condition.is_pending());
         servers.sort();
         self
     }
@@ -163,9 +169,9 @@ impl State {
 
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for server in self.servers.iter().filter(|server| server.is != Is::Absent) {
+        for server in self.servers.iter().filter(|server| server.condition != ModelServerCondition::Absent) {
             let in_baseline = if server.in_baseline { "" } else { "+" };
-            write!(f, " {:?}{in_baseline}", server.is)?;
+            write!(f, " {:?}{in_baseline}", server.condition)?;
         }
         Ok(())
     }

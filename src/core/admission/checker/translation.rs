@@ -2,23 +2,29 @@
 
 use std::time::{Duration, Instant};
 
-use super::{instance::Instance, state::Is};
+use super::{instance::Instance, state::ModelServerCondition};
 use crate::admission::{
-    Agent, Away, Beside, Kind, Life, List, Look, Seen, Settings,
-    fixture::{agent, id, listed, member},
-    times::{LOOKS_APART, Times},
+    AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterMemberList, ClusterObservation,
+    ObservedHealth, ReconfigCapabilities, Settings,
+    fixture::{agent, id, member, member_entry},
+    times::{AbsenceTimers, MAX_OBSERVATION_GAP},
 };
 
 /// The model's `--replace-failed`. It equals the start timeout for added servers, so a few observations expire both.
-const REPLACE_FAILED: Duration = LOOKS_APART.saturating_mul(2);
+const REPLACE_FAILED: Duration = MAX_OBSERVATION_GAP.saturating_mul(2);
 
 /// Builds the observation that corresponds to these server conditions.
-pub(super) fn look(conditions: &[Is], instance: &Instance, kind: Kind, version: u64) -> Look {
-    let mut look = Look {
-        list: List { kind, version: Some(version), members: std::collections::BTreeMap::new() },
+pub(super) fn build_observation(
+    conditions: &[ModelServerCondition],
+    instance: &Instance,
+    kind: ReconfigCapabilities,
+    version: u64,
+) -> ClusterObservation {
+    let mut observation = ClusterObservation {
+        list: ClusterMemberList { kind, version: Some(version), members: std::collections::BTreeMap::new() },
         agents: std::collections::BTreeMap::new(),
         settings: Settings {
-            voters: instance.most.map(|most| most.try_into().unwrap()),
+            voters: instance.voter_limit.map(|max| max.try_into().unwrap()),
             founders: instance.voters,
             replace_failed: (!instance.never_replaced).then_some(REPLACE_FAILED),
             has_group_key: true,
@@ -28,77 +34,84 @@ pub(super) fn look(conditions: &[Is], instance: &Instance, kind: Kind, version: 
     for (server, is) in conditions.iter().enumerate() {
         if is.is_voter() || is.is_learner() {
             let seen = match is {
-                Is::CatchingUp => Seen::Up,
-                Is::Learner => Seen::CaughtUp,
-                up if up.is_up() => Seen::CaughtUp,
-                _ => Seen::Down,
+                ModelServerCondition::CatchingUp => ObservedHealth::Up,
+                ModelServerCondition::Learner => ObservedHealth::CaughtUp,
+                up if up.is_up() => ObservedHealth::CaughtUp,
+                _ => ObservedHealth::Down,
             };
-            look.list.members.insert(member(server), listed(server, is.is_voter(), seen));
+            observation.list.members.insert(member(server), member_entry(server, is.is_voter(), seen));
         }
-        look.agents.extend(agent_beside(server, *is).map(|agent| (id(server), agent)));
+        observation.agents.extend(agent_for_server(server, *is).map(|agent| (id(server), agent)));
     }
-    look
+    observation
 }
 
 /// Returns the agent of a server in the given condition, or `None` if the server does not exist yet.
-fn agent_beside(server: usize, is: Is) -> Option<Agent> {
+fn agent_for_server(server: usize, is: ModelServerCondition) -> Option<Agent> {
     let beside = match is {
-        Is::Absent => return None,
-        Is::Joiner | Is::NewLearner | Is::Pending | Is::PendingDead => Beside::Waiting,
-        Is::Blank => Beside::Lost,
-        Is::CatchingUp
-        | Is::Down
-        | Is::DownLong
-        | Is::DeadLearner
-        | Is::Learner
-        | Is::RemovedBack
-        | Is::RemovedLost
-        | Is::Removed
-        | Is::ServerDown
-        | Is::UpAgain
-        | Is::Voter
-        | Is::Leaving
-        | Is::Stopping
-        | Is::Lost
-        | Is::LostLong
-        | Is::Ended
-        | Is::RemovedVotes => Beside::Begun,
+        ModelServerCondition::Absent => return None,
+        ModelServerCondition::Joiner
+        | ModelServerCondition::NewLearner
+        | ModelServerCondition::Pending
+        | ModelServerCondition::PendingDead => AgentServerState::Waiting,
+        ModelServerCondition::DataLost => AgentServerState::Lost,
+        ModelServerCondition::CatchingUp
+        | ModelServerCondition::Down
+        | ModelServerCondition::DownLong
+        | ModelServerCondition::DeadLearner
+        | ModelServerCondition::Learner
+        | ModelServerCondition::RemovedBack
+        | ModelServerCondition::RemovedLost
+        | ModelServerCondition::Removed
+        | ModelServerCondition::ServerDown
+        | ModelServerCondition::UpAgain
+        | ModelServerCondition::Voter
+        | ModelServerCondition::Leaving
+        | ModelServerCondition::Stopping
+        | ModelServerCondition::Lost
+        | ModelServerCondition::LostLong
+        | ModelServerCondition::Ended
+        | ModelServerCondition::RemovedVotes => AgentServerState::Begun,
     };
-    let life = match is {
-        Is::Lost | Is::LostLong | Is::RemovedLost | Is::PendingDead | Is::DeadLearner => {
-            Life::AwayForAll(Away::Failed)
+    let liveness = match is {
+        ModelServerCondition::Lost
+        | ModelServerCondition::LostLong
+        | ModelServerCondition::RemovedLost
+        | ModelServerCondition::PendingDead
+        | ModelServerCondition::DeadLearner => AgentLiveness::AwayForAll(AbsenceReason::Failed),
+        ModelServerCondition::Down | ModelServerCondition::DownLong | ModelServerCondition::Removed => {
+            AgentLiveness::AwayForAll(AbsenceReason::Left)
         }
-        Is::Down | Is::DownLong | Is::Removed => Life::AwayForAll(Away::Left),
-        Is::Ended => Life::AwayForAll(Away::Retired),
-        _ => Life::Alive,
+        ModelServerCondition::Ended => AgentLiveness::AwayForAll(AbsenceReason::Retired),
+        _ => AgentLiveness::Alive,
     };
-    let is_leaving = is == Is::Leaving;
-    Some(Agent { life, is_leaving, ..agent(server, beside) })
+    let is_leaving = is == ModelServerCondition::Leaving;
+    Some(Agent { life: liveness, is_leaving, ..agent(server, beside) })
 }
 
 /// Returns the timers of an agent that has observed the cluster long enough for the timeouts to expire, and the time of
 /// its last observation. If `fresh`, the agent has made only one observation.
-pub(super) fn times(
-    conditions: &[Is],
+pub(super) fn build_timers(
+    conditions: &[ModelServerCondition],
     instance: &Instance,
-    kind: Kind,
+    kind: ReconfigCapabilities,
     begin: Instant,
     fresh: bool,
-) -> (Times, Instant) {
-    let before: Vec<Is> = conditions
+) -> (AbsenceTimers, Instant) {
+    let before: Vec<ModelServerCondition> = conditions
         .iter()
         .map(|is| match is {
-            Is::Down | Is::Lost => Is::Voter,
-            Is::UpAgain => Is::DownLong,
+            ModelServerCondition::Down | ModelServerCondition::Lost => ModelServerCondition::Voter,
+            ModelServerCondition::UpAgain => ModelServerCondition::DownLong,
             other => *other,
         })
         .collect();
-    let mut times = Times::default();
+    let mut times = AbsenceTimers::default();
     if !fresh {
-        times.observe(&look(&before, instance, kind, 1), begin);
-        times.observe(&look(&before, instance, kind, 1), begin + LOOKS_APART);
+        times.observe(&build_observation(&before, instance, kind, 1), begin);
+        times.observe(&build_observation(&before, instance, kind, 1), begin + MAX_OBSERVATION_GAP);
     }
-    let now = begin + LOOKS_APART * 2;
-    times.observe(&look(conditions, instance, kind, 1), now);
+    let now = begin + MAX_OBSERVATION_GAP * 2;
+    times.observe(&build_observation(conditions, instance, kind, 1), now);
     (times, now)
 }

@@ -4,14 +4,14 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use super::{
-    instance::{Fault, Instance, Promise, Steps},
-    state::{Is, Server, State},
+    instance::{CallerGuarantee, ExploredChanges, Instance, VoterFault},
+    state::{ModelServerCondition, Server, State},
     translation,
 };
 use crate::admission::{
-    Change, Kind, Step,
+    Change, ReconfigCapabilities, Step,
     fixture::{self, id, member},
-    judge::Judge,
+    judge::PolicyEvaluator,
     majority::majority,
 };
 
@@ -19,30 +19,31 @@ use crate::admission::{
 const VERSION: u64 = 7;
 
 /// A model transition: the resulting state, a name for traces, and whether the rules and timeouts alone cause it.
-pub(super) struct Next {
+pub(super) struct AdmissionTransition {
     pub(super) state: State,
     pub(super) name: String,
-    pub(super) by_itself: bool,
+    pub(super) is_automatic: bool,
 }
 
-pub(super) struct World<'a> {
+pub(super) struct AdmissionModel<'a> {
     instance: &'a Instance,
     /// Cache of allowed changes, keyed by server conditions, configuration version, and whether the agent has made only
     /// one observation.
-    judged: BTreeMap<(Vec<Is>, u64, bool), Vec<Step>>,
+    step_cache: BTreeMap<(Vec<ModelServerCondition>, u64, bool), Vec<Step>>,
     start: Instant,
 }
 
-impl<'a> World<'a> {
+impl<'a> AdmissionModel<'a> {
     pub(super) fn new(instance: &'a Instance) -> Self {
-        Self { instance, judged: BTreeMap::new(), start: fixture::start() }
+        Self { instance, step_cache: BTreeMap::new(), start: fixture::start() }
     }
 
-    pub(super) fn first(&self) -> State {
-        let server = |is, in_baseline| Server { is, in_baseline, is_last: false };
-        let voters = std::iter::repeat_n(server(Is::Voter, true), self.instance.voters);
-        let mut servers: Vec<_> =
-            voters.chain(std::iter::repeat_n(server(Is::Absent, false), self.instance.joiners)).collect();
+    pub(super) fn initial_state(&self) -> State {
+        let server = |is, in_baseline| Server { condition: is, in_baseline, was_changed_last: false };
+        let voters = std::iter::repeat_n(server(ModelServerCondition::Voter, true), self.instance.voters);
+        let mut servers: Vec<_> = voters
+            .chain(std::iter::repeat_n(server(ModelServerCondition::Absent, false), self.instance.joiners))
+            .collect();
         servers.sort();
         State {
             servers,
@@ -54,233 +55,276 @@ impl<'a> World<'a> {
     }
 
     /// Returns true if safety is violated: the quorum is lost, or a removed voter votes with its old data.
-    pub(super) fn is_lost(&self, state: &State) -> bool {
+    pub(super) fn violates_safety(&self, state: &State) -> bool {
         let conditions = state.conditions();
         let voters = conditions.iter().filter(|is| is.is_voter()).count();
         let up = conditions.iter().filter(|is| is.is_up()).count();
-        up < majority(voters) || conditions.contains(&Is::RemovedVotes)
+        up < majority(voters) || conditions.contains(&ModelServerCondition::RemovedVotes)
     }
 
     /// Returns every transition from `state`. States that violate safety are terminal, and are not passed here.
-    pub(super) fn steps(&mut self, state: &State) -> Vec<Next> {
+    pub(super) fn transitions(&mut self, state: &State) -> Vec<AdmissionTransition> {
         let mut out = Vec::new();
         for (at, server) in state.servers.iter().enumerate() {
             // Symmetry reduction: expand only the first of several identical servers.
             if !state.servers[..at].contains(server) {
-                self.faults(state, at, &mut out);
-                self.events(state, at, &mut out);
+                self.add_faults(state, at, &mut out);
+                self.add_events(state, at, &mut out);
             }
         }
-        self.agents(state, &mut out);
+        self.add_agent_changes(state, &mut out);
         out
     }
 
     /// Adds the transitions in which a voter crashes. A baseline voter crashes only if a majority of the baseline stays
     /// up.
-    fn faults(&self, state: &State, at: usize, out: &mut Vec<Next>) {
-        let heals = self.instance.heals;
+    fn add_faults(&self, state: &State, at: usize, out: &mut Vec<AdmissionTransition>) {
+        let heals = self.instance.counts_recovered_voter;
         let is_down = |server: &&Server| {
-            let is = server.is;
+            let is = server.condition;
             server.in_baseline
                 && (is.is_down()
-                    || matches!(is, Is::Removed | Is::RemovedLost)
-                    || is == Is::RemovedBack && !heals)
+                    || matches!(is, ModelServerCondition::Removed | ModelServerCondition::RemovedLost)
+                    || is == ModelServerCondition::RemovedBack && !heals)
         };
         let baseline = state.servers.iter().filter(|server| server.in_baseline).count();
         let down = state.servers.iter().filter(is_down).count();
         let server = state.servers[at];
         let is_borne = !server.in_baseline || down < baseline.saturating_sub(1) / 2;
-        if !server.is.is_up() || state.crashes == 0 || !is_borne {
+        if !server.condition.is_up() || state.crashes == 0 || !is_borne {
             return;
         }
         for fault in self.instance.faults {
             let (is, name) = match fault {
-                Fault::Lost => (Is::Lost, "a voter is lost for ever"),
-                Fault::Down => (Is::Down, "a voter fails or leaves"),
-                Fault::ServerDown => (Is::ServerDown, "a server crashes, its agent lives"),
+                VoterFault::Lost => (ModelServerCondition::Lost, "a voter is lost for ever"),
+                VoterFault::Down => (ModelServerCondition::Down, "a voter fails or leaves"),
+                VoterFault::ServerDown => {
+                    (ModelServerCondition::ServerDown, "a server crashes, its agent lives")
+                }
             };
             let crashed = State { crashes: state.crashes - 1, ..state.clone() };
             out.push(world(crashed.clone(), at, is, name));
-            if state.servers.iter().any(|server| server.is.is_pending()) {
+            if state.servers.iter().any(|server| server.condition.is_pending()) {
                 let admitter = State { admitter_is_gone: true, ..crashed };
                 out.push(world(admitter, at, is, "a voter crashes, who admitted"));
             }
         }
     }
 
-    fn events(&self, state: &State, at: usize, out: &mut Vec<Next>) {
+    fn add_events(&self, state: &State, at: usize, out: &mut Vec<AdmissionTransition>) {
         let mut world = |is, name| out.push(world(state.clone(), at, is, name));
-        let is = state.servers[at].is;
+        let is = state.servers[at].condition;
         match is {
-            Is::Down | Is::ServerDown => world(Is::Voter, "it comes back with its data"),
-            Is::DownLong if self.instance.keeps(Promise::FreshLook) => {
-                world(Is::Voter, "it comes back with its data");
+            ModelServerCondition::Down | ModelServerCondition::ServerDown => {
+                world(ModelServerCondition::Voter, "it comes back with its data")
             }
-            Is::DownLong => world(Is::UpAgain, "it comes back with its data"),
-            Is::Removed => world(Is::RemovedBack, "the removed one comes back"),
-            Is::Voter if state.leaves > 0 => {
+            ModelServerCondition::DownLong if self.instance.upholds(CallerGuarantee::FreshObservation) => {
+                world(ModelServerCondition::Voter, "it comes back with its data");
+            }
+            ModelServerCondition::DownLong => {
+                world(ModelServerCondition::UpAgain, "it comes back with its data")
+            }
+            ModelServerCondition::Removed => {
+                world(ModelServerCondition::RemovedBack, "the removed one comes back")
+            }
+            ModelServerCondition::Voter if state.leaves > 0 => {
                 let told = State { leaves: state.leaves - 1, ..state.clone() };
-                out.push(self::world(told, at, Is::Leaving, "leave --for-good is said"));
+                out.push(self::world(told, at, ModelServerCondition::Leaving, "leave --for-good is said"));
             }
             _ => {}
         }
-        if matches!(is, Is::Down | Is::DownLong) {
-            out.push(self::world(state.clone(), at, Is::Blank, "it comes back blank"));
+        if matches!(is, ModelServerCondition::Down | ModelServerCondition::DownLong) {
+            out.push(self::world(state.clone(), at, ModelServerCondition::DataLost, "it comes back blank"));
         }
         if state.joiner_crashes > 0 {
             let crashed = State { joiner_crashes: state.joiner_crashes - 1, ..state.clone() };
             let dead = match is {
-                Is::Joiner => Some(Is::Ended),
-                Is::Learner if !self.instance.is_fine => Some(Is::Ended),
-                Is::Learner | Is::NewLearner | Is::CatchingUp => Some(Is::DeadLearner),
-                Is::Pending => Some(Is::PendingDead),
+                ModelServerCondition::Joiner => Some(ModelServerCondition::Ended),
+                ModelServerCondition::Learner if !self.instance.is_fine_grained => {
+                    Some(ModelServerCondition::Ended)
+                }
+                ModelServerCondition::Learner
+                | ModelServerCondition::NewLearner
+                | ModelServerCondition::CatchingUp => Some(ModelServerCondition::DeadLearner),
+                ModelServerCondition::Pending => Some(ModelServerCondition::PendingDead),
                 _ => None,
             };
             out.extend(dead.map(|dead| self::world(crashed, at, dead, "a newcomer dies")));
         }
         let mut by_itself = |is, name| {
-            out.push(Next { by_itself: true, ..self::world(state.clone(), at, is, name) });
+            out.push(AdmissionTransition { is_automatic: true, ..self::world(state.clone(), at, is, name) });
         };
         match is {
-            Is::Absent => by_itself(Is::Joiner, "a joiner appears"),
-            Is::Down if !self.instance.never_replaced => by_itself(Is::DownLong, "--replace-failed passes"),
-            Is::Lost if !self.instance.never_replaced => by_itself(Is::LostLong, "--replace-failed passes"),
-            Is::Pending => by_itself(Is::Voter, "the admitted one is up"),
-            Is::Stopping => by_itself(Is::Lost, "is down"),
-            Is::NewLearner => by_itself(Is::CatchingUp, "the learner runs"),
-            Is::CatchingUp => by_itself(Is::Learner, "the learner has caught up"),
+            ModelServerCondition::Absent => by_itself(ModelServerCondition::Joiner, "a joiner appears"),
+            ModelServerCondition::Down if !self.instance.never_replaced => {
+                by_itself(ModelServerCondition::DownLong, "--replace-failed passes")
+            }
+            ModelServerCondition::Lost if !self.instance.never_replaced => {
+                by_itself(ModelServerCondition::LostLong, "--replace-failed passes")
+            }
+            ModelServerCondition::Pending => by_itself(ModelServerCondition::Voter, "the admitted one is up"),
+            ModelServerCondition::Stopping => by_itself(ModelServerCondition::Lost, "is down"),
+            ModelServerCondition::NewLearner => {
+                by_itself(ModelServerCondition::CatchingUp, "the learner runs")
+            }
+            ModelServerCondition::CatchingUp => {
+                by_itself(ModelServerCondition::Learner, "the learner has caught up")
+            }
             _ => {}
         }
     }
 
     /// Adds the changes made by the leader's agent, and by a deposed leader's agent that still has the previous member
     /// list.
-    fn agents(&mut self, state: &State, out: &mut Vec<Next>) {
+    fn add_agent_changes(&mut self, state: &State, out: &mut Vec<AdmissionTransition>) {
         let conditions = state.conditions();
         let mut views = vec![(conditions.clone(), VERSION, "")];
-        if let Some(last) = state.servers.iter().position(|server| server.is_last) {
+        if let Some(last) = state.servers.iter().position(|server| server.was_changed_last) {
             let mut before = conditions.clone();
-            let was_removed = before[last].is_removed() || before[last] == Is::Ended;
+            let was_removed = before[last].is_removed() || before[last] == ModelServerCondition::Ended;
             before[last] = match self.instance.has_learners {
-                _ if was_removed => Is::LostLong,
-                true => Is::Learner,
-                false => Is::Joiner,
+                _ if was_removed => ModelServerCondition::LostLong,
+                true => ModelServerCondition::Learner,
+                false => ModelServerCondition::Joiner,
             };
             views.push((before, VERSION - 1, " by the list before"));
         }
-        if conditions.contains(&Is::UpAgain) {
+        if conditions.contains(&ModelServerCondition::UpAgain) {
             let before = conditions.iter().map(|is| match is {
-                Is::UpAgain => Is::DownLong,
-                is if is.is_down() => Is::Voter,
+                ModelServerCondition::UpAgain => ModelServerCondition::DownLong,
+                is if is.is_down() => ModelServerCondition::Voter,
                 is => *is,
             });
             views.push((before.collect(), VERSION, " by an earlier look"));
         }
-        let is_fresh = state.admitter_is_gone && !self.instance.keeps(Promise::AllLook);
+        let is_fresh = state.admitter_is_gone && !self.instance.upholds(CallerGuarantee::AllAgentsObserve);
         for (view, version, tag) in views {
-            for step in self.judge(&view, version, is_fresh) {
+            for step in self.allowed_steps(&view, version, is_fresh) {
                 // The server rejects a change whose version precondition fails.
                 if step.on_version.is_none_or(|version| version == VERSION) {
-                    out.extend(self.made(state, &conditions, &step.change, tag));
+                    out.extend(self.apply_change(state, &conditions, &step.change, tag));
                 }
             }
         }
     }
 
     /// Returns the changes that the rules allow for this view of the cluster, using the cache.
-    fn judge(&mut self, view: &[Is], version: u64, is_fresh: bool) -> Vec<Step> {
+    fn allowed_steps(&mut self, view: &[ModelServerCondition], version: u64, is_fresh: bool) -> Vec<Step> {
         let key = (view.to_vec(), version, is_fresh);
-        if let Some(steps) = self.judged.get(&key) {
+        if let Some(steps) = self.step_cache.get(&key) {
             return steps.clone();
         }
-        let room = match (self.instance.has_learners, self.instance.is_fine) {
+        let capacity = match (self.instance.has_learners, self.instance.is_fine_grained) {
             (false, _) => 0,
             (true, false) => usize::MAX,
             (true, true) => 1,
         };
         let swaps: &[bool] = match self.instance.steps {
-            Steps::All { one: true } | Steps::First { can_swap: true } => &[true],
-            Steps::All { one: false } => &[false, true],
-            Steps::First { can_swap: false } => &[false],
+            ExploredChanges::All { one: true } | ExploredChanges::First { can_swap: true } => &[true],
+            ExploredChanges::All { one: false } => &[false, true],
+            ExploredChanges::First { can_swap: false } => &[false],
         };
         let mut steps = Vec::new();
         for can_swap in swaps {
             let admits_beside_the_dead = !self.instance.is_strict;
-            let kind = Kind { learner_room: room, can_swap: *can_swap, admits_beside_the_dead };
-            let look = translation::look(view, self.instance, kind, version);
-            let (times, now) = translation::times(view, self.instance, kind, self.start, is_fresh);
-            let judge = Judge::new(&look, &times, now, self.instance.rules());
+            let kind =
+                ReconfigCapabilities { learner_room: capacity, can_swap: *can_swap, admits_beside_the_dead };
+            let observation = translation::build_observation(view, self.instance, kind, version);
+            let (times, now) = translation::build_timers(view, self.instance, kind, self.start, is_fresh);
+            let judge = PolicyEvaluator::new(&observation, &times, now, self.instance.rules());
             match self.instance.steps {
-                Steps::All { .. } => steps.extend(judge.steps()),
-                Steps::First { .. } => steps.extend(judge.outlook().step),
+                ExploredChanges::All { .. } => steps.extend(judge.allowed_steps()),
+                ExploredChanges::First { .. } => steps.extend(judge.outcome().step),
             }
         }
-        self.judged.insert(key, steps.clone());
+        self.step_cache.insert(key, steps.clone());
         steps
     }
 
     /// Returns the transition in which the server applies `change`, or `None` if the affected members are not in a
     /// state that allows it.
-    fn made(&self, state: &State, is: &[Is], change: &Change, tag: &str) -> Option<Next> {
+    fn apply_change(
+        &self,
+        state: &State,
+        is: &[ModelServerCondition],
+        change: &Change,
+        tag: &str,
+    ) -> Option<AdmissionTransition> {
         let node = |of| (0..is.len()).find(|server| id(*server) == of);
         let server = |of| (0..is.len()).find(|server| member(*server) == of);
         let (changes, last) = match change {
-            Change::AdmitLearner(newcomer) => {
-                let at = node(newcomer.node)?;
-                let learner = if self.instance.is_fine { Is::NewLearner } else { Is::Learner };
-                (vec![(at, admitted(is[at], learner)?)], None)
+            Change::AdmitLearner(joiner) => {
+                let at = node(joiner.node)?;
+                let learner = if self.instance.is_fine_grained {
+                    ModelServerCondition::NewLearner
+                } else {
+                    ModelServerCondition::Learner
+                };
+                (vec![(at, after_admission(is[at], learner)?)], None)
             }
-            Change::AdmitVoter(newcomer) => {
-                let at = node(newcomer.node)?;
-                (vec![(at, admitted(is[at], Is::Pending)?)], Some(at))
+            Change::AdmitVoter(joiner) => {
+                let at = node(joiner.node)?;
+                (vec![(at, after_admission(is[at], ModelServerCondition::Pending)?)], Some(at))
             }
             Change::Promote(learner) => {
                 let at = server(learner.id.clone())?;
-                (vec![(at, promoted(is[at])?)], Some(at))
+                (vec![(at, after_promotion(is[at])?)], Some(at))
             }
             Change::Remove(removed, _) => {
                 let at = server(removed.id.clone())?;
-                if is[at] == Is::Leaving && !self.instance.keeps(Promise::StopsRemoved) {
-                    (vec![(at, Is::Stopping)], None)
+                if is[at] == ModelServerCondition::Leaving
+                    && !self.instance.upholds(CallerGuarantee::StopsAfterRemoval)
+                {
+                    (vec![(at, ModelServerCondition::Stopping)], None)
                 } else {
-                    (vec![(at, gone(is[at])?)], Some(at))
+                    (vec![(at, after_member_removal(is[at])?)], Some(at))
                 }
             }
             Change::RemoveAndPromote { voter, learner } => {
                 let (at, with) = (server(voter.id.clone())?, server(learner.id.clone())?);
-                (vec![(at, gone(is[at])?), (with, promoted(is[with])?)], Some(at))
+                (vec![(at, after_member_removal(is[at])?), (with, after_promotion(is[with])?)], Some(at))
             }
             Change::UpdateAddress { .. } => return None,
         };
         let name = format!("{change}{tag}");
-        Some(Next { state: state.clone().changed(&changes, last), name, by_itself: true })
+        Some(AdmissionTransition {
+            state: state.clone().with_changes(&changes, last),
+            name,
+            is_automatic: true,
+        })
     }
 }
 
-fn world(state: State, at: usize, is: Is, name: &str) -> Next {
-    Next { state: state.changed(&[(at, is)], None), name: name.to_owned(), by_itself: false }
+fn world(state: State, at: usize, is: ModelServerCondition, name: &str) -> AdmissionTransition {
+    AdmissionTransition {
+        state: state.with_changes(&[(at, is)], None),
+        name: name.to_owned(),
+        is_automatic: false,
+    }
 }
 
 /// Returns a server's condition after it is added. A removed server that still has data then votes with that data.
-fn admitted(is: Is, blank: Is) -> Option<Is> {
+fn after_admission(is: ModelServerCondition, blank: ModelServerCondition) -> Option<ModelServerCondition> {
     match is {
-        Is::Joiner => Some(blank),
-        Is::RemovedBack => Some(Is::RemovedVotes),
+        ModelServerCondition::Joiner => Some(blank),
+        ModelServerCondition::RemovedBack => Some(ModelServerCondition::RemovedVotes),
         _ => None,
     }
 }
 
 /// Returns a learner's condition after its promotion.
-fn promoted(is: Is) -> Option<Is> {
+fn after_promotion(is: ModelServerCondition) -> Option<ModelServerCondition> {
     match is {
-        Is::Learner => Some(Is::Voter),
-        Is::NewLearner | Is::CatchingUp => Some(Is::Pending),
-        Is::DeadLearner => Some(Is::PendingDead),
+        ModelServerCondition::Learner => Some(ModelServerCondition::Voter),
+        ModelServerCondition::NewLearner | ModelServerCondition::CatchingUp => {
+            Some(ModelServerCondition::Pending)
+        }
+        ModelServerCondition::DeadLearner => Some(ModelServerCondition::PendingDead),
         _ => None,
     }
 }
 
 /// Returns a member's condition after its removal, or `None` if it is not a member.
-fn gone(is: Is) -> Option<Is> {
-    (is.is_voter() || is.is_learner()).then(|| is.removed())
+fn after_member_removal(is: ModelServerCondition) -> Option<ModelServerCondition> {
+    (is.is_voter() || is.is_learner()).then(|| is.after_removal())
 }

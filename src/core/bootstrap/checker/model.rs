@@ -6,14 +6,14 @@ use std::{
     hash::{BuildHasherDefault, Hash, Hasher},
 };
 
-use crate::bootstrap::{message::Body, terms::Terms};
+use crate::bootstrap::{message::Body, terms::FounderExpectation};
 
 /// Parameters of a bounded cluster whose states are explored exhaustively.
 pub(super) struct Instance {
     pub(super) servers: usize,
-    pub(super) terms: Terms,
+    pub(super) terms: FounderExpectation,
     /// The proposer of each ballot, in order of rounds starting at 1.
-    pub(super) owners: &'static [usize],
+    pub(super) proposers: &'static [usize],
     /// True if any quorum may complete a ballot at any time. Otherwise (strict mode) all the proposed founders must
     /// accept.
     pub(super) relaxed: bool,
@@ -21,7 +21,7 @@ pub(super) struct Instance {
     pub(super) learning: bool,
     /// True if a server may lose its votes, through a rollback or a copy of its state, and then detect this and stop
     /// voting.
-    pub(super) forgets: bool,
+    pub(super) loses_votes: bool,
     pub(super) mutant: Option<Mutant>,
 }
 
@@ -50,10 +50,10 @@ pub(super) enum Mutant {
 }
 
 /// Number of 64-bit words in a message bit set, enough for the largest instance.
-pub(super) const WORDS: usize = 12;
+pub(super) const BIT_SET_WORDS: usize = 12;
 
 /// A bit set of messages, indexed by message number.
-pub(super) type Bits = [u64; WORDS];
+pub(super) type MessageBitSet = [u64; BIT_SET_WORDS];
 
 /// A rotate-and-multiply hasher. The default hasher would dominate the run time of an unoptimised build.
 #[derive(Clone, Default)]
@@ -74,14 +74,14 @@ impl Hasher for FastHasher {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct World {
+pub(super) struct PaxosModelState {
     /// Each server's state, as an index into the table of interned states.
     pub(super) servers: [u16; 6],
     /// Bit set of all messages sent so far.
-    pub(super) sent: Bits,
+    pub(super) sent: MessageBitSet,
 }
 
-impl Hash for World {
+impl Hash for PaxosModelState {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         let [a, b, c, d, e, f] = self.servers.map(u64::from);
         hasher.write_u64(a << 32 | b << 16 | c);
@@ -90,13 +90,13 @@ impl Hash for World {
     }
 }
 
-impl World {
+impl PaxosModelState {
     pub(super) fn has_sent(&self, message: u16) -> bool {
         self.sent[usize::from(message) / 64] & (1 << (message % 64)) != 0
     }
 
     /// Returns the numbers of the messages in `messages` that have been sent.
-    pub(super) fn sent_of(&self, messages: &Bits) -> Vec<u16> {
+    pub(super) fn sent_of(&self, messages: &MessageBitSet) -> Vec<u16> {
         let mut numbers = Vec::new();
         for (word, (sent, messages)) in self.sent.iter().zip(messages).enumerate() {
             let mut rest = sent & messages;
@@ -118,7 +118,7 @@ impl World {
     }
 }
 
-pub(super) type Seen = HashMap<World, u32, BuildHasherDefault<FastHasher>>;
+pub(super) type VisitedPaxosStates = HashMap<PaxosModelState, u32, BuildHasherDefault<FastHasher>>;
 
 /// One server's transition: its new state and the messages that it sends.
 #[derive(Clone, PartialEq, Eq)]
@@ -148,9 +148,9 @@ pub(super) enum Action {
 }
 
 /// The transition that first reached a state, kept for building traces.
-pub(super) struct Way {
+pub(super) struct PaxosTraceEdge {
     /// Index of the predecessor state.
-    pub(super) before: u32,
+    pub(super) predecessor: u32,
     pub(super) server: u8,
     pub(super) action: Action,
 }

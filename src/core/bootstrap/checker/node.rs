@@ -10,9 +10,9 @@ use rand::{SeedableRng as _, rngs::StdRng};
 
 use crate::{
     bootstrap::{
-        Answer, Attestation, Ballot, Body, Bootstrap, Config, Contact, Founding, FoundingRecord, Knowledge,
-        Message, Sighting,
-        fixture::{founder, id, name, proven},
+        Attestation, Ballot, Body, Bootstrap, BootstrapRecord, Config, Contact, InitialConfig, Message,
+        PeerViewEntry, ReplicatedState, ReplicatedStateResponse,
+        fixture::{certify, founder, id, name},
     },
     node::Role,
 };
@@ -20,12 +20,12 @@ use crate::{
 /// The agent under test.
 pub(super) struct Node {
     pub(super) machine: Bootstrap,
-    pub(super) disk: FoundingRecord,
+    pub(super) disk: BootstrapRecord,
     pub(super) now: Instant,
 }
 
 impl Node {
-    pub(super) fn start(config: Config, disk: FoundingRecord) -> Self {
+    pub(super) fn start(config: Config, disk: BootstrapRecord) -> Self {
         #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
         let now = Instant::now();
         Self { machine: Bootstrap::new(config, disk.clone(), now, StdRng::seed_from_u64(7)), disk, now }
@@ -40,9 +40,9 @@ impl Node {
 
     /// Delivers a peer's encoded response to a request from this process or, if `is_fresh` is false, from before a
     /// restart.
-    pub(super) fn receive(&mut self, peer: usize, knowledge: &Knowledge, is_fresh: bool) {
-        let number = self.machine.pace.number_question(id(peer)) ^ u64::from(!is_fresh);
-        let body = Body::Answer(Box::new(Answer { number, knowledge: knowledge.clone() }));
+    pub(super) fn receive(&mut self, peer: usize, state: &ReplicatedState, is_fresh: bool) {
+        let number = self.machine.timers.state_request_nonce(id(peer)) ^ u64::from(!is_fresh);
+        let body = Body::Answer(Box::new(ReplicatedStateResponse { number, knowledge: state.clone() }));
         let bytes = minicbor::to_vec(Message { cluster_name: name(), body }).unwrap();
         let message = self.machine.open(id(peer), &bytes).unwrap();
         self.machine.handle_message(id(peer), &message, self.now);
@@ -50,15 +50,18 @@ impl Node {
 }
 
 /// Returns the replicated state of a cluster that these servers have just agreed to create.
-pub(super) fn agreed(founders: impl Iterator<Item = usize>) -> Knowledge {
-    let founding =
-        Founding::new(&name(), Ballot { round: 1, node: id(1) }, founders.map(founder).collect(), None);
-    Knowledge { foundings: [(founding.id(), proven(&founding))].into(), ..Knowledge::default() }
+pub(super) fn bootstrapped_state(founders: impl Iterator<Item = usize>) -> ReplicatedState {
+    let initial_config =
+        InitialConfig::new(&name(), Ballot { round: 1, node: id(1) }, founders.map(founder).collect(), None);
+    ReplicatedState {
+        foundings: [(initial_config.id(), certify(&initial_config))].into(),
+        ..ReplicatedState::default()
+    }
 }
 
 /// Returns the gossip entry of a live peer that advertises this digest of its replicated state.
-pub(super) fn live(peer: usize, knowledge: Option<u64>) -> Sighting {
-    Sighting {
+pub(super) fn live_peer(peer: usize, knowledge: Option<u64>) -> PeerViewEntry {
+    PeerViewEntry {
         founder: founder(peer),
         zone: None,
         role: Role::Server,
@@ -73,7 +76,7 @@ pub(super) fn live(peer: usize, knowledge: Option<u64>) -> Sighting {
 
 /// Explores all reachable states and returns the shortest trace that violates an invariant. Machines cannot be cloned, so `run`
 /// replays a trace and returns the resulting state, or `None` for a violation.
-pub(super) fn violation<Step: Copy, State: Ord>(
+pub(super) fn find_violation<Step: Copy, State: Ord>(
     steps: &[Step],
     run: impl Fn(&[Step]) -> Option<State>,
 ) -> Option<Vec<Step>> {

@@ -1,9 +1,10 @@
 //! Model checks for servers outside the initial configuration: their data, and their overrides.
 
-use super::node::{Node, agreed, live, violation};
+use super::node::{Node, bootstrapped_state, find_violation, live_peer};
 use crate::bootstrap::{
-    Admission, Config, DataLoss, Decision, FoundingRecord, ServerReport, Sightings, Speaker, Words,
-    fixture::{config, counted, id, key},
+    Author, BootstrapPolicy, BootstrapRecord, Config, DataLoss, Decision, DirectiveScope, PeerView,
+    ServerReport,
+    fixture::{config, electorate_of, id, key},
 };
 
 /// Index of the server outside the initial configuration. Servers 0 to 2 are the founders.
@@ -40,10 +41,10 @@ enum Data {
 /// Invariant: once the cluster is known, a server that never reports a cluster id is told to join unless its data is foreign.
 fn data_violation(mutant: Option<Mutant>) -> Option<Vec<DataStep>> {
     use DataStep::*;
-    let cluster = agreed(0..OUTSIDER);
+    let cluster = bootstrapped_state(0..OUTSIDER);
     let joins = |node: &Node| matches!(node.machine.decision(), Decision::Join(_));
-    violation(&[LearnCluster, Attest, Wipe, Join, Restart], |trace| {
-        let mut node = Node::start(config(OUTSIDER), FoundingRecord::blank(key(OUTSIDER)));
+    find_violation(&[LearnCluster, Attest, Wipe, Join, Restart], |trace| {
+        let mut node = Node::start(config(OUTSIDER), BootstrapRecord::blank(key(OUTSIDER)));
         let (mut data, mut attested) = (Data::Foreign, None);
         for step in trace {
             match step {
@@ -81,30 +82,35 @@ enum OverrideStep {
 
 /// Invariants: the founder keeps its decision, and the outsider is never told to bootstrap unless its agent `is_old` and lacks
 /// the check.
-fn override_violation(words: Words, is_old: bool, mutant: Option<Mutant>) -> Option<Vec<OverrideStep>> {
+fn override_violation(
+    scope: DirectiveScope,
+    is_old: bool,
+    mutant: Option<Mutant>,
+) -> Option<Vec<OverrideStep>> {
     use OverrideStep::*;
-    let record = FoundingRecord { knowledge: agreed(0..OUTSIDER), ..FoundingRecord::blank(key(0)) };
-    let sightings = Sightings {
-        nodes: (0..=OUTSIDER).map(|peer| (id(peer), live(peer, None))).collect(),
-        counted: counted(OUTSIDER + usize::from(mutant == Some(Mutant::CountsOutsider))),
-        ..Sightings::default()
+    let record =
+        BootstrapRecord { knowledge: bootstrapped_state(0..OUTSIDER), ..BootstrapRecord::blank(key(0)) };
+    let peer_view = PeerView {
+        nodes: (0..=OUTSIDER).map(|peer| (id(peer), live_peer(peer, None))).collect(),
+        counted: electorate_of(OUTSIDER + usize::from(mutant == Some(Mutant::CountsOutsider))),
+        ..PeerView::default()
     };
     let is_unchecked = is_old || mutant == Some(Mutant::AcceptsOverride);
-    let admission = if is_unchecked { Admission::Found } else { Admission::JoinOnly };
-    let joiner = Config { words, admission, terms: None, ..config(OUTSIDER) };
+    let admission = if is_unchecked { BootstrapPolicy::Found } else { BootstrapPolicy::JoinOnly };
+    let joiner = Config { words: scope, admission, terms: None, ..config(OUTSIDER) };
     let steps = [Post(DataLoss::Refused), Post(DataLoss::Allowed), OutsiderSyncs, FounderSyncs, FounderAsks];
-    violation(&steps, |trace| {
-        let mut founder = Node::start(Config { words, ..config(0) }, record.clone());
-        let mut outsider = Node::start(joiner.clone(), FoundingRecord::blank(key(OUTSIDER)));
-        founder.machine.handle_sightings(sightings.clone(), founder.now);
-        outsider.machine.handle_sightings(sightings.clone(), outsider.now);
+    find_violation(&steps, |trace| {
+        let mut founder = Node::start(Config { words: scope, ..config(0) }, record.clone());
+        let mut outsider = Node::start(joiner.clone(), BootstrapRecord::blank(key(OUTSIDER)));
+        founder.machine.handle_sightings(peer_view.clone(), founder.now);
+        outsider.machine.handle_sightings(peer_view.clone(), outsider.now);
         let before = founder.machine.decision().clone();
         assert!(matches!(before, Decision::Bootstrap(_)));
         for step in trace {
             match step {
                 Post(loss) if outsider.machine.offers().is_empty() => {
                     let alone = [id(OUTSIDER)].into();
-                    outsider.machine.override_founders(&alone, *loss, Speaker::default(), outsider.now).ok();
+                    outsider.machine.override_founders(&alone, *loss, Author::default(), outsider.now).ok();
                 }
                 Post(_) => {}
                 OutsiderSyncs => outsider.receive(0, &founder.disk.knowledge, true),
@@ -125,10 +131,12 @@ fn unidentified_data_never_joins() {
 }
 
 #[test]
-fn a_join_only_member_cannot_displace_the_founders() {
-    for (words, is_old) in [(Words::Here, false), (Words::Everywhere, false), (Words::Here, true)] {
-        let trace = override_violation(words, is_old, None);
-        assert!(trace.is_none(), "{words:?}, old agent: {is_old}: {trace:?}");
+fn join_only_member_cannot_displace_founders() {
+    for (scope, is_old) in
+        [(DirectiveScope::Here, false), (DirectiveScope::Everywhere, false), (DirectiveScope::Here, true)]
+    {
+        let trace = override_violation(scope, is_old, None);
+        assert!(trace.is_none(), "{scope:?}, old agent: {is_old}: {trace:?}");
     }
 }
 
@@ -136,6 +144,6 @@ fn a_join_only_member_cannot_displace_the_founders() {
 fn each_mutant_is_caught() {
     assert!(data_violation(Some(Mutant::AssumesCluster)).is_some());
     assert!(data_violation(Some(Mutant::ForgetsJoin)).is_some());
-    assert!(override_violation(Words::Everywhere, false, Some(Mutant::AcceptsOverride)).is_some());
-    assert!(override_violation(Words::Here, true, Some(Mutant::CountsOutsider)).is_some());
+    assert!(override_violation(DirectiveScope::Everywhere, false, Some(Mutant::AcceptsOverride)).is_some());
+    assert!(override_violation(DirectiveScope::Here, true, Some(Mutant::CountsOutsider)).is_some());
 }

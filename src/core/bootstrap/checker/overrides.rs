@@ -11,29 +11,29 @@
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
-use super::Numbers;
+use super::Interner;
 use crate::bootstrap::{
     advice::Decision,
-    agreement::Agreement,
+    agreement::PaxosInstance,
     certificate::Certificate,
     config::Config,
-    consent::Consent,
-    decision::Outcome,
-    fixture::{config, founder, id, key, name, proven, signed},
-    founding::{ClusterId, Founding},
-    knowledge::Words,
-    operator::{self, DataLoss, ServerSeen},
-    record::FoundingRecord,
+    consent::OverrideReply,
+    decision::DecisionOutcome,
+    fixture::{certify, config, founder, id, key, name, signed},
+    founding::{ClusterId, InitialConfig},
+    knowledge::DirectiveScope,
+    operator::{self, DataLoss, LocalServerDataState},
+    record::BootstrapRecord,
     server::ServerReport,
-    situation::Situation,
-    speaker::Speaker,
+    situation::DecisionInputs,
+    speaker::Author,
 };
 use crate::node::NodeId;
 
 const AGENTS: usize = 3;
 
 /// The two overrides, each as the agent at which it is issued and the founders that it names.
-const SAID: [(usize, &[usize]); 2] = [(0, &[0, 1, 2]), (2, &[1, 2])];
+const OVERRIDES: [(usize, &[usize]); 2] = [(0, &[0, 1, 2]), (2, &[1, 2])];
 
 /// A deliberately introduced bug that the model check must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,9 +47,9 @@ enum Mutant {
 /// Model state of one agent and its local server.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Host {
-    record: FoundingRecord,
+    record: BootstrapRecord,
     /// The cluster that the server's latest request told it to initialise, if it has not started yet.
-    told: Option<ClusterId>,
+    pending_start: Option<ClusterId>,
     /// The cluster that the server has initialised.
     started: Option<ClusterId>,
 }
@@ -57,52 +57,54 @@ struct Host {
 type World = [u16; AGENTS];
 
 struct Search {
-    hosts: Numbers<Host>,
+    hosts: Interner<Host>,
     decisions: HashMap<u16, Decision>,
     mutant: Option<Mutant>,
 }
 
 impl Host {
-    fn seen(&self) -> ServerSeen {
-        let waits = self.told.is_none() && self.started.is_none();
-        ServerSeen { holds_data: self.started.is_some(), is_seen_blank: waits }
+    fn server_data_state(&self) -> LocalServerDataState {
+        let waits = self.pending_start.is_none() && self.started.is_none();
+        LocalServerDataState { holds_data: self.started.is_some(), is_empty_and_waiting: waits }
     }
 
     fn decide(&self, agent: usize) -> Decision {
-        let mut situation = Situation::new(Config { terms: None, ..config(agent) }, id(agent));
-        situation.set_server(ServerReport {
+        let mut inputs = DecisionInputs::new(Config { terms: None, ..config(agent) }, id(agent));
+        inputs.set_server(ServerReport {
             has_state: self.started.is_some(),
             cluster_id: self.started,
             once: true,
             ..ServerReport::blank("s".to_owned().try_into().unwrap())
         });
-        Outcome::decide(&self.record, &situation, &[]).decision
+        DecisionOutcome::decide(&self.record, &inputs, &[]).decision
     }
 
-    /// Accepts or refuses the overrides known to `agreement`, and stores the resulting persistent state.
-    fn weigh(mut self, mut agreement: Agreement, mutant: Option<Mutant>) -> Self {
+    /// Accepts or refuses the overrides known to `paxos`, and stores the resulting persistent state.
+    fn evaluate_overrides(mut self, mut paxos: PaxosInstance, mutant: Option<Mutant>) -> Self {
         match mutant {
             Some(Mutant::AcceptsAll) => {
-                let me = agreement.me();
-                let mine =
-                    |founding: &&Founding| founding.operator().is_some() && founding.founder(me).is_some();
-                let known = agreement.knowledge().foundings.values().map(Certificate::founding);
-                let ids: Vec<_> = known.filter(mine).map(Founding::id).collect();
-                agreement
-                    .report(|own| own.consents.extend(ids.into_iter().map(|id| (id, Consent::Accepted))));
+                let me = paxos.me();
+                let mine = |initial_config: &&InitialConfig| {
+                    initial_config.operator().is_some() && initial_config.founder(me).is_some()
+                };
+                let known = paxos.replicated_state().foundings.values().map(Certificate::founding);
+                let ids: Vec<_> = known.filter(mine).map(InitialConfig::id).collect();
+                paxos.update_report(|own| {
+                    own.consents.extend(ids.into_iter().map(|id| (id, OverrideReply::Accepted)))
+                });
             }
-            Some(Mutant::SomeFounders) | None => _ = agreement.weigh_offers(self.seen()),
+            Some(Mutant::SomeFounders) | None => _ = paxos.evaluate_overrides(self.server_data_state()),
         }
-        self.record = agreement.record().clone();
+        self.record = paxos.record().clone();
         if mutant == Some(Mutant::SomeFounders) {
             let own = self.record.own_report().map(|own| own.consents.clone()).unwrap_or_default();
-            for (offer, _) in own.iter().filter(|(_, consent)| **consent == Consent::Accepted) {
+            for (offer, _) in own.iter().filter(|(_, reply)| **reply == OverrideReply::Accepted) {
                 let founders: Vec<NodeId> = self.record.knowledge.foundings[offer].ids().collect();
                 for founder in founders {
                     let reports = &mut self.record.knowledge.reports;
                     let mut report =
                         reports.get(&founder).map(|report| (**report).clone()).unwrap_or_default();
-                    report.consents.insert(*offer, Consent::Accepted);
+                    report.consents.insert(*offer, OverrideReply::Accepted);
                     let server = (0..AGENTS).find(|server| id(*server) == founder).unwrap();
                     reports.insert(founder, signed(server, report));
                 }
@@ -114,7 +116,7 @@ impl Host {
 
 impl Search {
     fn host(&self, number: u16) -> Host {
-        self.hosts.things[usize::from(number)].clone()
+        self.hosts.values[usize::from(number)].clone()
     }
 
     fn decision(&mut self, agent: usize, number: u16) -> Decision {
@@ -132,7 +134,7 @@ impl Search {
         for agent in 0..AGENTS {
             for (step, host) in self.steps_of(world, agent) {
                 let mut next = *world;
-                next[agent] = self.hosts.number(host);
+                next[agent] = self.hosts.intern(host);
                 steps.push((format!("{} {step}", agent + 1), next));
             }
         }
@@ -144,13 +146,13 @@ impl Search {
         let mut steps = Vec::new();
         for other in (0..AGENTS).filter(|other| *other != agent) {
             let theirs = self.host(world[other]).record.knowledge;
-            let mut agreement = Agreement::new(host.record.clone());
-            if agreement.learn(&theirs, &name(), Words::Everywhere) {
-                let learnt = host.clone().weigh(agreement, self.mutant);
+            let mut paxos = PaxosInstance::new(host.record.clone());
+            if paxos.learn(&theirs, &name(), DirectiveScope::Everywhere) {
+                let learnt = host.clone().evaluate_overrides(paxos, self.mutant);
                 steps.push((format!("hears from {}", other + 1), learnt));
             }
         }
-        for (number, (_, founders)) in (1..).zip(SAID).filter(|(_, (at, _))| *at == agent) {
+        for (number, (_, founders)) in (1..).zip(OVERRIDES).filter(|(_, (at, _))| *at == agent) {
             let founders: BTreeSet<NodeId> = founders.iter().copied().map(id).collect();
             let has_said = host
                 .record
@@ -160,38 +162,41 @@ impl Search {
                 .any(|founding| founding.operator().is_some() && founding.ballot().node == id(agent));
             let known: Vec<_> = (0..AGENTS).map(founder).collect();
             let known: Vec<_> = known.iter().collect();
-            let said = operator::overriding(
+            let said = operator::build_override(
                 &host.record,
                 &founders,
                 &known,
                 0,
                 DataLoss::Refused,
-                Speaker::default(),
-                host.seen(),
+                Author::default(),
+                host.server_data_state(),
             );
             if let (false, Ok(certificate)) = (has_said, said) {
-                let mut agreement = Agreement::new(host.record.clone());
-                agreement.found(certificate);
-                steps.push((format!("says override {number}"), host.clone().weigh(agreement, self.mutant)));
+                let mut paxos = PaxosInstance::new(host.record.clone());
+                paxos.store_certificate(certificate);
+                steps.push((
+                    format!("says override {number}"),
+                    host.clone().evaluate_overrides(paxos, self.mutant),
+                ));
             }
         }
         let decision = self.decision(agent, world[agent]);
         if host.started.is_none() {
             let mut asked = host.clone();
-            asked.told = None;
+            asked.pending_start = None;
             if let Decision::Bootstrap(group) = &decision {
-                asked.told = Some(group.cluster_id);
+                asked.pending_start = Some(group.cluster_id);
                 let server = "s".to_owned().try_into().unwrap();
-                asked.record.notes_mut(group.cluster_id).note_told(Some(&server));
+                asked.record.start_history_mut(group.cluster_id).record_recipient(Some(&server));
             }
-            let agreement = Agreement::new(asked.record.clone());
-            steps.push(("asks".to_owned(), asked.weigh(agreement, self.mutant)));
+            let paxos = PaxosInstance::new(asked.record.clone());
+            steps.push(("asks".to_owned(), asked.evaluate_overrides(paxos, self.mutant)));
         }
-        if let Some(told) = host.told.filter(|_| host.started.is_none()) {
-            let mut started = Host { told: None, started: Some(told), ..host };
-            started.record.notes_mut(told).begun = true;
-            let agreement = Agreement::new(started.record.clone());
-            steps.push(("starts".to_owned(), started.weigh(agreement, self.mutant)));
+        if let Some(told) = host.pending_start.filter(|_| host.started.is_none()) {
+            let mut started = Host { pending_start: None, started: Some(told), ..host };
+            started.record.start_history_mut(told).begun = true;
+            let paxos = PaxosInstance::new(started.record.clone());
+            steps.push(("starts".to_owned(), started.evaluate_overrides(paxos, self.mutant)));
         }
         steps
     }
@@ -201,19 +206,24 @@ impl Search {
         for (agent, host) in hosts.iter().enumerate() {
             let decision = self.decision(agent, world[agent]);
             let (Decision::Bootstrap(group) | Decision::Resume(group)) = &decision else { continue };
-            if let Some(other) = host.told.or(host.started).filter(|other| *other != group.cluster_id) {
+            if let Some(other) =
+                host.pending_start.or(host.started).filter(|other| *other != group.cluster_id)
+            {
                 return Err(format!("{}'s server of {other} is told {}", agent + 1, group.cluster_id));
             }
         }
         let known = hosts.iter().flat_map(|host| host.record.knowledge.foundings.values());
-        let foundings: HashMap<ClusterId, Founding> =
+        let initial_configs: HashMap<ClusterId, InitialConfig> =
             known.map(|known| (known.id(), known.founding().clone())).collect();
-        let has_begun = |founding: &Founding| hosts.iter().any(|host| host.started == Some(founding.id()));
-        let names = |one: &Founding, other: &Founding| {
+        let has_begun = |initial_config: &InitialConfig| {
+            hosts.iter().any(|host| host.started == Some(initial_config.id()))
+        };
+        let names = |one: &InitialConfig, other: &InitialConfig| {
             one.operator().is_some_and(|operator| operator.overrides.contains(&other.id()))
         };
-        let overrides = foundings.values().filter(|founding| founding.operator().is_some());
-        let begun: Vec<&Founding> = overrides.filter(|founding| has_begun(founding)).collect();
+        let overrides = initial_configs.values().filter(|initial_config| initial_config.operator().is_some());
+        let begun: Vec<&InitialConfig> =
+            overrides.filter(|initial_config| has_begun(initial_config)).collect();
         for (at, one) in begun.iter().enumerate() {
             for other in &begun[at + 1..] {
                 let are_rivals = !names(one, other) && !names(other, one);
@@ -233,16 +243,17 @@ impl Search {
 /// Explores every order of events. Initially, the agents in `knows` know of an agreed configuration that no server has
 /// been told about. Returns the number of states, and a trace if an invariant is violated.
 fn explore(knows: &[usize], mutant: Option<Mutant>) -> (usize, Option<String>) {
-    let mut search = Search { hosts: Numbers::new(), decisions: HashMap::new(), mutant };
+    let mut search = Search { hosts: Interner::new(), decisions: HashMap::new(), mutant };
     let ballot = crate::bootstrap::Ballot { round: 1, node: id(0) };
-    let agreed = Founding::new(&name(), ballot, (0..3).map(founder).collect(), None);
+    let agreed = InitialConfig::new(&name(), ballot, (0..3).map(founder).collect(), None);
     let mut start = [0; AGENTS];
     for (agent, number) in start.iter_mut().enumerate() {
-        let mut record = FoundingRecord::blank(key(agent)).under(&name(), Words::Everywhere);
+        let mut record =
+            BootstrapRecord::blank(key(agent)).with_cluster_name(&name(), DirectiveScope::Everywhere);
         if knows.contains(&agent) {
-            record.knowledge.foundings.insert(agreed.id(), proven(&agreed));
+            record.knowledge.foundings.insert(agreed.id(), certify(&agreed));
         }
-        *number = search.hosts.number(Host { record, told: None, started: None });
+        *number = search.hosts.intern(Host { record, pending_start: None, started: None });
     }
     let mut seen: HashMap<World, Option<(World, String)>> = [(start, None)].into();
     let mut queue = VecDeque::from([start]);
@@ -268,7 +279,7 @@ fn explore(knows: &[usize], mutant: Option<Mutant>) -> (usize, Option<String>) {
 }
 
 #[test]
-fn two_overrides_that_share_a_founder_never_both_take_effect() {
+fn overrides_sharing_founder_never_both_take_effect() {
     let (states, violation) = explore(&[], None);
     println!("{states} states");
     assert_eq!(violation, None);
@@ -276,24 +287,24 @@ fn two_overrides_that_share_a_founder_never_both_take_effect() {
 }
 
 #[test]
-fn nor_beside_a_founding_that_one_of_them_knows() {
+fn overrides_stay_exclusive_when_one_agent_knows_agreed_config() {
     let (states, violation) = explore(&[1], None);
     println!("{states} states");
     assert_eq!(violation, None);
 }
 
-fn caught(mutant: Mutant) {
+fn assert_mutant_caught(mutant: Mutant) {
     let (states, violation) = explore(&[], Some(mutant));
     let trace = violation.unwrap_or_else(|| panic!("{mutant:?} was not caught in {states} states"));
     println!("{mutant:?} caught after {states} states:\n{trace}");
 }
 
 #[test]
-fn an_override_that_takes_effect_though_only_some_have_accepted_it_is_caught() {
-    caught(Mutant::SomeFounders);
+fn catches_override_taking_effect_before_all_founders_accept() {
+    assert_mutant_caught(Mutant::SomeFounders);
 }
 
 #[test]
-fn a_founder_that_accepts_whatever_it_hears_of_is_caught() {
-    caught(Mutant::AcceptsAll);
+fn catches_founder_that_accepts_every_override() {
+    assert_mutant_caught(Mutant::AcceptsAll);
 }

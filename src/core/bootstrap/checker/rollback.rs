@@ -6,9 +6,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::node::{Node, agreed, live, violation};
+use super::node::{Node, bootstrapped_state, find_violation, live_peer};
 use crate::bootstrap::{
-    FoundingRecord, Knowledge, ServerReport, Sightings, Words,
+    BootstrapRecord, DirectiveScope, PeerView, ReplicatedState, ServerReport,
     fixture::{config, id, key, name},
     holding,
 };
@@ -46,8 +46,8 @@ enum Snapshot {
 
 struct Model {
     taken: Snapshot,
-    snapshot: FoundingRecord,
-    peers: Vec<Knowledge>,
+    snapshot: BootstrapRecord,
+    peers: Vec<ReplicatedState>,
     has_witness: bool,
     /// True if gossip shows all peers alive.
     are_live: bool,
@@ -56,7 +56,7 @@ struct Model {
 
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
-    peers: Vec<Knowledge>,
+    peers: Vec<ReplicatedState>,
     answered: BTreeSet<usize>,
     is_attested: bool,
     has_reverted: bool,
@@ -69,9 +69,10 @@ fn server(progress: u64) -> ServerReport {
 impl Model {
     /// Builds the model. `remembered` gives, for each peer, the number of reports that it received after the snapshot.
     fn new(taken: Snapshot, remembered: &[usize], are_live: bool, mutant: Option<Mutant>) -> Self {
-        let knowledge = agreed(0..=remembered.len());
-        let mut node = Node::start(config(0), FoundingRecord { knowledge, ..FoundingRecord::blank(key(0)) });
-        node.machine.guard.waive(node.machine.cluster().unwrap().id);
+        let state = bootstrapped_state(0..=remembered.len());
+        let mut node =
+            Node::start(config(0), BootstrapRecord { knowledge: state, ..BootstrapRecord::blank(key(0)) });
+        node.machine.rollback_guard.waive(node.machine.cluster().unwrap().id);
         let history = [(taken == Snapshot::WhileRunning).then_some(10), Some(20), Some(30)].map(|progress| {
             progress.into_iter().for_each(|at| node.machine.server_attests(server(at), node.now));
             node.save();
@@ -92,22 +93,23 @@ impl Model {
             let is_detectable = self.has_witness && self.taken != Snapshot::BeforeFirstStart;
             steps.extend(is_detectable.then_some(RevertAgain));
         }
-        violation(&steps, |trace| self.run(trace))
+        find_violation(&steps, |trace| self.run(trace))
     }
 
-    fn start(&self, disk: &FoundingRecord, state: &mut State) -> Node {
+    fn start(&self, disk: &BootstrapRecord, state: &mut State) -> Node {
         (state.answered, state.is_attested) = (BTreeSet::new(), false);
         let mut node = Node::start(config(0), disk.clone());
         if self.are_live && self.mutant != Some(Mutant::IgnoresLiveVoters) {
             let peers = (1..).zip(&state.peers);
-            let nodes = peers.map(|(peer, knows)| (id(peer), live(peer, knows.digest(Words::Everywhere))));
+            let nodes = peers
+                .map(|(peer, knows)| (id(peer), live_peer(peer, knows.digest(DirectiveScope::Everywhere))));
             node.machine
-                .handle_sightings(Sightings { nodes: nodes.collect(), ..Sightings::default() }, node.now);
+                .handle_sightings(PeerView { nodes: nodes.collect(), ..PeerView::default() }, node.now);
         }
         node
     }
 
-    fn run(&self, trace: &[Step]) -> Option<(State, FoundingRecord, bool)> {
+    fn run(&self, trace: &[Step]) -> Option<(State, BootstrapRecord, bool)> {
         let mut state = State { peers: self.peers.clone(), ..State::default() };
         let mut node = self.start(&self.snapshot, &mut state);
         let starts = |node: &Node| node.machine.decision().group().is_some();
@@ -148,7 +150,9 @@ impl Model {
             Step::Answer(peer) => {
                 let mut knows = state.peers[peer - 1].clone();
                 if self.mutant == Some(Mutant::IgnoresReusedNumber) {
-                    knows.reports.retain(|_, report| report.number > node.disk.knowledge.last_number(id(0)));
+                    knows
+                        .reports
+                        .retain(|_, report| report.number > node.disk.knowledge.last_report_number(id(0)));
                 }
                 state.answered.insert(peer);
                 node.receive(peer, &knows, true);
@@ -158,7 +162,7 @@ impl Model {
             }
             Step::PeersSync => {
                 for (peer, knows) in (1..).zip(&mut state.peers) {
-                    knows.merge(&node.disk.knowledge, &name(), id(peer), Words::Everywhere);
+                    knows.merge(&node.disk.knowledge, &name(), id(peer), DirectiveScope::Everywhere);
                 }
             }
             Step::RevertAgain if !state.has_reverted => {
@@ -175,16 +179,16 @@ impl Model {
         let cluster = machine.cluster().unwrap().clone();
         match (mutant, step) {
             (Mutant::OpensOnTimeout, Step::HourPasses) | (Mutant::OneAnswerSuffices, Step::Answer(_)) => {
-                machine.guard.waive(cluster.id);
+                machine.rollback_guard.waive(cluster.id);
             }
-            (Mutant::OpensBeforeSaving, _) => machine.guard.note_durable(),
+            (Mutant::OpensBeforeSaving, _) => machine.rollback_guard.mark_durable(),
             (Mutant::PublishesWhileWaiting, _) => {
-                holding::note(&mut machine.agreement, &mut machine.situation, Some(&cluster), false);
+                holding::record_server_data(&mut machine.paxos, &mut machine.inputs, Some(&cluster), false);
             }
             (Mutant::RepublishesOldProgress, Step::Answer(_)) => {
                 machine
-                    .agreement
-                    .report(|own| own.holds.clone_from(&self.snapshot.own_report().unwrap().holds));
+                    .paxos
+                    .update_report(|own| own.holds.clone_from(&self.snapshot.own_report().unwrap().holds));
             }
             _ => return,
         }
@@ -192,7 +196,7 @@ impl Model {
     }
 }
 
-fn holds(remembered: &[usize], are_live: bool) {
+fn assert_safe(remembered: &[usize], are_live: bool) {
     for taken in [Snapshot::BeforeFirstStart, Snapshot::BeforeFirstReport, Snapshot::WhileRunning] {
         let trace = Model::new(taken, remembered, are_live, None).violation();
         assert!(trace.is_none(), "{taken:?}, {remembered:?}: {trace:?}");
@@ -200,23 +204,23 @@ fn holds(remembered: &[usize], are_live: bool) {
 }
 
 #[test]
-fn a_reverted_voter_of_three_never_starts() {
-    holds(&[1, 2], false);
+fn rolled_back_voter_of_three_never_starts() {
+    assert_safe(&[1, 2], false);
 }
 
 #[test]
-fn a_reverted_voter_of_five_never_starts() {
-    holds(&[0, 1, 1, 1], false);
+fn rolled_back_voter_of_five_never_starts() {
+    assert_safe(&[0, 1, 1, 1], false);
 }
 
 #[test]
-fn one_live_witness_is_enough() {
-    holds(&[0, 2], true);
+fn one_live_witness_reveals_rollback() {
+    assert_safe(&[0, 2], true);
 }
 
 #[test]
-fn an_intact_voter_starts_exactly_when_a_majority_has_answered() {
-    (0..=4).for_each(|peers| holds(&vec![0; peers], false));
+fn intact_voter_starts_exactly_when_majority_has_responded() {
+    (0..=4).for_each(|peers| assert_safe(&vec![0; peers], false));
 }
 
 #[test]

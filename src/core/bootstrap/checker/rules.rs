@@ -5,37 +5,37 @@ use std::collections::BTreeSet;
 
 use crate::bootstrap::{
     acceptor::Participation,
-    agreement::Agreement,
+    agreement::PaxosInstance,
     ballot::Ballot,
-    campaign::Campaign,
-    certificate::{Certificate, Unproven},
-    fixture::{acceptance, counted, founder, id, key, name, proven},
-    founding::Founding,
-    knowledge::Words,
+    campaign::PaxosRound,
+    certificate::{Certificate, InvalidConfigCertificate},
+    fixture::{acceptance, certify, electorate_of, founder, id, key, name},
+    founding::InitialConfig,
+    knowledge::DirectiveScope,
     message::Body,
-    record::{Accepted, FoundingRecord},
-    terms::Terms,
+    record::{AcceptedProposal, BootstrapRecord},
+    terms::FounderExpectation,
 };
 use crate::node::ClusterName;
 
 /// The Paxos state machines of servers with `--bootstrap-expect 2`.
-struct Servers(Vec<Agreement>);
+struct Servers(Vec<PaxosInstance>);
 
 impl Servers {
-    fn new(records: impl IntoIterator<Item = FoundingRecord>) -> Self {
-        Self(records.into_iter().map(Agreement::new).collect())
+    fn new(records: impl IntoIterator<Item = BootstrapRecord>) -> Self {
+        Self(records.into_iter().map(PaxosInstance::new).collect())
     }
 
-    fn act<R>(&mut self, server: usize, act: impl FnOnce(&mut Agreement, &Participation<'_>) -> R) -> R {
-        let (me, name, counted) = (founder(server), name(), counted(self.0.len()));
-        let terms = terms();
+    fn act<R>(&mut self, server: usize, act: impl FnOnce(&mut PaxosInstance, &Participation<'_>) -> R) -> R {
+        let (me, name, counted) = (founder(server), name(), electorate_of(self.0.len()));
+        let expectation = terms();
         let part = Participation {
             cluster_name: &name,
-            terms: Ok(&terms),
+            terms: Ok(&expectation),
             founder: &me,
             zone: None,
-            counted: &counted,
-            most: None,
+            electorate: &counted,
+            server_limit: None,
         };
         act(&mut self.0[server], &part)
     }
@@ -43,62 +43,62 @@ impl Servers {
     /// Delivers proposer `by`'s current request to `other`, and the response back. Returns true if `other` promised or
     /// accepted.
     fn ask(&mut self, by: usize, other: usize) -> bool {
-        let Some(question) = self.0[by].campaign().map(|campaign| campaign.question(&terms())) else {
+        let Some(question) = self.0[by].round().map(|round| round.current_request(&terms())) else {
             return false;
         };
-        let answer = self.act(other, |agreement, part| agreement.receive(id(by), &question, part));
+        let answer = self.act(other, |paxos, part| paxos.receive(id(by), &question, part));
         let Some(answer) = answer else { return false };
-        self.act(by, |agreement, part| agreement.receive(id(other), &answer, part));
+        self.act(by, |paxos, part| paxos.receive(id(other), &answer, part));
         !matches!(answer, Body::Nack(_) | Body::Known(_))
     }
 
     /// Starts a ballot at `by` and gets a promise from `other`. Returns the configuration that `by` then proposes and
     /// accepts itself.
-    fn propose(&mut self, by: usize, other: usize, round: u64) -> Option<Founding> {
-        self.act(by, |agreement, part| agreement.begin(round - 1, part))?;
+    fn propose(&mut self, by: usize, other: usize, round: u64) -> Option<InitialConfig> {
+        self.act(by, |paxos, part| paxos.start_round(round - 1, part))?;
         if !self.ask(by, other) {
             return None;
         }
         let founders = [by, other].map(founder).to_vec();
-        self.act(by, |agreement, part| {
-            agreement.relax(part);
-            agreement.propose(part, |_| Some(founders))
+        self.act(by, |paxos, part| {
+            paxos.relax(part);
+            paxos.propose(part, |_| Some(founders))
         });
-        match self.0[by].campaign().map(|campaign| campaign.question(&terms())) {
+        match self.0[by].round().map(|campaign| campaign.current_request(&terms())) {
             Some(Body::Accept(accept)) => Some(accept.founding),
             _ => None,
         }
     }
 
-    fn accepted(&self, server: usize) -> Option<&Accepted> {
+    fn accepted(&self, server: usize) -> Option<&AcceptedProposal> {
         self.0[server].record().accepted.as_ref()
     }
 }
 
-fn terms() -> Terms {
-    Terms::Count(2.try_into().unwrap())
+fn terms() -> FounderExpectation {
+    FounderExpectation::Count(2.try_into().unwrap())
 }
 
-fn blank(servers: usize) -> Servers {
-    Servers::new((0..servers).map(|server| FoundingRecord::blank(key(server))))
+fn new_servers(servers: usize) -> Servers {
+    Servers::new((0..servers).map(|server| BootstrapRecord::blank(key(server))))
 }
 
-/// Returns true if the production proposer would consider `founding` chosen, had all these servers accepted it in one
+/// Returns true if the production proposer would consider `initial_config` chosen, had all these servers accepted it in one
 /// ballot.
-fn is_chosen(founding: &Founding, ballot: Ballot, by: BTreeSet<usize>) -> bool {
-    let sign = |server| (id(server), acceptance(server, ballot, &terms(), founding));
+fn is_chosen(initial_config: &InitialConfig, ballot: Ballot, by: BTreeSet<usize>) -> bool {
+    let sign = |server| (id(server), acceptance(server, ballot, &terms(), initial_config));
     let by = by.into_iter().map(sign).collect();
-    Campaign::accepting(ballot, true, founding.clone(), by).chosen(&terms()).is_some()
+    PaxosRound::accepting(ballot, true, initial_config.clone(), by).chosen(&terms()).is_some()
 }
 
 /// A quorum of acceptances spread over two ballots does not choose a configuration: a later ballot can still choose a
 /// different one.
 #[test]
-fn acceptances_over_mixed_ballots_are_caught() {
-    let mut servers = blank(3);
-    let (mut given, mut foundings) = (Vec::new(), Vec::new());
+fn catches_quorum_spread_over_different_ballots() {
+    let mut servers = new_servers(3);
+    let (mut given, mut initial_configs) = (Vec::new(), Vec::new());
     for (round, [by, other]) in (1..).zip([[0, 1], [1, 2], [2, 0], [0, 1]]) {
-        let founding = servers.propose(by, other, round).unwrap();
+        let initial_config = servers.propose(by, other, round).unwrap();
         if round == 4 {
             assert!(servers.ask(by, other), "the last ballot is completed");
         }
@@ -108,57 +108,66 @@ fn acceptances_over_mixed_ballots_are_caught() {
                 given.push((accepted.ballot, accepted.founding.clone(), server));
             }
         }
-        foundings.push(founding);
+        initial_configs.push(initial_config);
     }
-    let [first, second] = [&foundings[0], &foundings[1]];
-    assert!(first != second && foundings[2] == *first && foundings[3] == *second);
-    let of = |founding: &Founding, ballot: Option<Ballot>| {
+    let [first, second] = [&initial_configs[0], &initial_configs[1]];
+    assert!(first != second && initial_configs[2] == *first && initial_configs[3] == *second);
+    let of = |initial_config: &InitialConfig, ballot: Option<Ballot>| {
         let meant = given
             .iter()
-            .filter(|(at, what, _)| what == founding && ballot.is_none_or(|ballot| ballot == *at));
+            .filter(|(at, what, _)| what == initial_config && ballot.is_none_or(|ballot| ballot == *at));
         let by: BTreeSet<usize> = meant.map(|(_, _, by)| *by).collect();
-        is_chosen(founding, founding.ballot(), by)
+        is_chosen(initial_config, initial_config.ballot(), by)
     };
-    let in_one = |founding: &Founding| given.iter().any(|(ballot, ..)| of(founding, Some(*ballot)));
+    let in_one =
+        |initial_config: &InitialConfig| given.iter().any(|(ballot, ..)| of(initial_config, Some(*ballot)));
     assert!(of(first, None) && of(second, None), "over mixed ballots both are chosen");
     assert!(!in_one(first) && in_one(second), "in one ballot only one is");
     // Acceptances signed for different ballots do not form a valid certificate.
-    for founding in [first, second] {
-        let meant = given.iter().filter(|(_, what, _)| what == founding);
+    for initial_config in [first, second] {
+        let meant = given.iter().filter(|(_, what, _)| what == initial_config);
         let signed = meant.map(|(ballot, what, by)| acceptance(*by, *ballot, &terms(), what));
-        assert_eq!(Certificate::new(founding.clone(), signed).map(|_| ()), Err(Unproven::Mixed));
+        assert_eq!(
+            Certificate::new(initial_config.clone(), signed).map(|_| ()),
+            Err(InvalidConfigCertificate::Mixed)
+        );
     }
-    let concluded = servers.act(0, |agreement, part| agreement.conclude(part).is_some());
-    assert!(concluded && servers.0[0].knowledge().foundings.contains_key(&second.id()));
+    let concluded = servers.act(0, |paxos, part| paxos.conclude(part).is_some());
+    assert!(concluded && servers.0[0].replicated_state().foundings.contains_key(&second.id()));
 }
 
 /// Paxos votes are stored per cluster name. With shared storage, a vote under a second name would overwrite the first
 /// name's vote, and the next ballot under the first name would miss it.
 #[test]
-fn one_vote_record_for_two_names_is_caught() {
+fn catches_vote_record_shared_by_two_cluster_names() {
     let other: ClusterName = "other".parse().unwrap();
     for has_one_record in [false, true] {
-        let records =
-            (0..3).map(|server| FoundingRecord::blank(key(server)).under(&name(), Words::Everywhere));
+        let records = (0..3).map(|server| {
+            BootstrapRecord::blank(key(server)).with_cluster_name(&name(), DirectiveScope::Everywhere)
+        });
         let mut servers = Servers::new(records);
         let first = servers.propose(0, 1, 1).unwrap();
         assert!(servers.ask(0, 1), "chosen by both");
         let before = servers.0[1].record().clone();
-        let mut away =
-            if has_one_record { before.clone() } else { before.clone().under(&other, Words::Everywhere) };
+        let mut away = if has_one_record {
+            before.clone()
+        } else {
+            before.clone().with_cluster_name(&other, DirectiveScope::Everywhere)
+        };
         assert_eq!(away.has_voted(), has_one_record);
         let ballot = Ballot { round: 7, node: id(1) };
-        let founding = Founding::new(&other, ballot, vec![founder(1)], None);
+        let initial_config = InitialConfig::new(&other, ballot, vec![founder(1)], None);
         away.promised = Some(ballot);
-        away.accepted = Some(Accepted { ballot, terms: terms(), founding });
-        let mut back = if has_one_record { away } else { away.under(&name(), Words::Everywhere) };
+        away.accepted = Some(AcceptedProposal { ballot, terms: terms(), founding: initial_config });
+        let mut back =
+            if has_one_record { away } else { away.with_cluster_name(&name(), DirectiveScope::Everywhere) };
         if has_one_record {
             // A configuration accepted under another cluster name is invalid under this one.
             back.accepted = None;
         } else {
             assert_eq!((&back.promised, &back.accepted), (&before.promised, &before.accepted));
         }
-        servers.0[1] = Agreement::new(back);
+        servers.0[1] = PaxosInstance::new(back);
         let second = servers.propose(2, 1, 8).unwrap();
         assert!(servers.ask(2, 1));
         assert_eq!(second == first, !has_one_record, "a second founding, though the first was chosen");
@@ -168,16 +177,16 @@ fn one_vote_record_for_two_names_is_caught() {
 /// Joining servers must persist the chosen configuration. If they forgot it, these empty servers could form a quorum
 /// and bootstrap a second cluster while the founders are down.
 #[test]
-fn a_joiner_that_forgets_a_proven_founding_is_caught() {
-    let founding =
-        Founding::new(&name(), Ballot { round: 1, node: id(0) }, [0, 1].map(founder).to_vec(), None);
+fn catches_joining_server_that_forgets_certified_config() {
+    let initial_config =
+        InitialConfig::new(&name(), Ballot { round: 1, node: id(0) }, [0, 1].map(founder).to_vec(), None);
     for forgets in [false, true] {
         let records = (0..4).map(|server| {
-            let mut record = FoundingRecord::blank(key(server));
-            record.knowledge.foundings.insert(founding.id(), proven(&founding));
+            let mut record = BootstrapRecord::blank(key(server));
+            record.knowledge.foundings.insert(initial_config.id(), certify(&initial_config));
             // Simulate a restart, which keeps only what is on disk.
             let json = serde_json::to_string(&record).unwrap();
-            let mut record: FoundingRecord = serde_json::from_str(&json).unwrap();
+            let mut record: BootstrapRecord = serde_json::from_str(&json).unwrap();
             if forgets && server > 1 {
                 record.knowledge.foundings.clear();
             }
@@ -187,7 +196,7 @@ fn a_joiner_that_forgets_a_proven_founding_is_caught() {
         let second = servers.propose(2, 3, 2);
         assert_eq!(second.is_some(), forgets);
         if let Some(second) = second {
-            assert!(servers.ask(2, 3) && second != founding);
+            assert!(servers.ask(2, 3) && second != initial_config);
             assert!(is_chosen(&second, second.ballot(), [2, 3].into()), "a second cluster");
         }
     }

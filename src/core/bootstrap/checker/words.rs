@@ -7,20 +7,20 @@
 use std::collections::BTreeMap;
 
 use crate::bootstrap::{
-    agreement::Agreement,
+    agreement::PaxosInstance,
     ballot::Ballot,
-    fixture::{founder, id, key, name, proven, signed, standing},
-    founding::{ClusterId, Founding},
-    knowledge::{Knowledge, Words},
-    record::FoundingRecord,
-    speaker::Speaker,
-    word::{Said, Word},
+    fixture::{active_clusters_of, certify, founder, id, key, name, signed},
+    founding::{ClusterId, InitialConfig},
+    knowledge::{DirectiveScope, ReplicatedState},
+    record::BootstrapRecord,
+    speaker::Author,
+    word::{Directive, DirectiveAction},
 };
 use crate::signing::Signed;
 
 /// Which of the two conflicting clusters a node considers active.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Kept {
+enum SurvivingCluster {
     Both,
     First,
     Second,
@@ -28,87 +28,106 @@ enum Kept {
     Disputed,
 }
 
-fn foundings() -> [Founding; 2] {
+fn rival_configs() -> [InitialConfig; 2] {
     [0, 3].map(|first| {
         let ballot = Ballot { round: 1, node: id(first) };
-        Founding::new(&name(), ballot, (first..first + 3).map(founder).collect(), None)
+        InitialConfig::new(&name(), ballot, (first..first + 3).map(founder).collect(), None)
     })
 }
 
 /// Returns the replicated state of a node that knows both clusters and has received no directive.
-fn silent() -> Knowledge {
-    let foundings = foundings().into_iter().map(|founding| (founding.id(), proven(&founding))).collect();
-    Knowledge { foundings, ..Knowledge::default() }
+fn state_without_directives() -> ReplicatedState {
+    let certificates = rival_configs()
+        .into_iter()
+        .map(|initial_config| (initial_config.id(), certify(&initial_config)))
+        .collect();
+    ReplicatedState { foundings: certificates, ..ReplicatedState::default() }
 }
 
-fn kept(knowledge: &Knowledge) -> Kept {
-    let [first, second] = foundings().map(|founding| founding.id());
-    let standing = standing(knowledge);
-    let stands = |id: &ClusterId| standing.clusters.contains_key(id);
-    match (stands(&first), stands(&second), standing.spoken.disputed.is_empty()) {
-        (true, true, true) => Kept::Both,
-        (true, true, false) => Kept::Disputed,
-        (true, false, true) => Kept::First,
-        (false, true, true) => Kept::Second,
+fn surviving_cluster(state: &ReplicatedState) -> SurvivingCluster {
+    let [first, second] = rival_configs().map(|initial_config| initial_config.id());
+    let active = active_clusters_of(state);
+    let stands = |id: &ClusterId| active.clusters.contains_key(id);
+    match (stands(&first), stands(&second), active.directives.disputed_clusters.is_empty()) {
+        (true, true, true) => SurvivingCluster::Both,
+        (true, true, false) => SurvivingCluster::Disputed,
+        (true, false, true) => SurvivingCluster::First,
+        (false, true, true) => SurvivingCluster::Second,
         other => panic!("no cluster is left: {other:?}"),
     }
 }
 
-/// Returns the directive to keep cluster `kept`, as issued by `node` after it has received the directives in `known`.
-fn say(node: usize, kept: usize, known: &[&Signed<Word>]) -> Signed<Word> {
-    let mut knowledge = silent();
-    knowledge.words = known.iter().map(|word| (word.id(), (*word).clone())).collect();
-    let record = FoundingRecord::blank(key(node)).under(&name(), Words::Everywhere);
-    let mut agreement = Agreement::new(FoundingRecord { knowledge, ..record });
-    let ids = foundings().map(|founding| founding.id());
-    agreement.speak(Said::Keep { kept: ids[kept], given_up: [ids[1 - kept]].into() }, Speaker::default());
-    let new = |word: &&Signed<Word>| !known.iter().any(|known| known.id() == word.id());
-    agreement.knowledge().words.values().find(new).unwrap().clone()
+/// Returns the directive to keep cluster `surviving_cluster`, as issued by `node` after it has received the directives in `known`.
+fn issue_keep_directive(node: usize, kept: usize, known: &[&Signed<Directive>]) -> Signed<Directive> {
+    let mut state = state_without_directives();
+    state.words = known.iter().map(|directive| (directive.id(), (*directive).clone())).collect();
+    let record = BootstrapRecord::blank(key(node)).with_cluster_name(&name(), DirectiveScope::Everywhere);
+    let mut paxos = PaxosInstance::new(BootstrapRecord { knowledge: state, ..record });
+    let ids = rival_configs().map(|initial_config| initial_config.id());
+    paxos.issue_directive(
+        DirectiveAction::Keep { kept: ids[kept], given_up: [ids[1 - kept]].into() },
+        Author::default(),
+    );
+    let new = |directive: &&Signed<Directive>| !known.iter().any(|known| known.id() == directive.id());
+    paxos.replicated_state().words.values().find(new).unwrap().clone()
 }
 
-fn orders(words: &[Signed<Word>]) -> Vec<Vec<Signed<Word>>> {
-    if words.is_empty() {
+fn permutations(directives: &[Signed<Directive>]) -> Vec<Vec<Signed<Directive>>> {
+    if directives.is_empty() {
         return vec![Vec::new()];
     }
     let from = |at: usize| {
-        let mut rest = words.to_vec();
+        let mut rest = directives.to_vec();
         let first = rest.remove(at);
-        orders(&rest).into_iter().map(move |rest| [vec![first.clone()], rest].concat())
+        permutations(&rest).into_iter().map(move |rest| [vec![first.clone()], rest].concat())
     };
-    (0..words.len()).flat_map(from).collect()
+    (0..directives.len()).flat_map(from).collect()
 }
 
 /// Delivers the directives in `order`, and returns which clusters the node considers active after each one.
-fn states(order: &[Signed<Word>], weigh: impl Fn(&Knowledge, &[Signed<Word>]) -> Kept) -> Vec<Kept> {
-    let mut knowledge = silent();
-    let arrive = |(at, word): (usize, &Signed<Word>)| {
-        let words = [(word.id(), word.clone())].into();
-        let theirs = Knowledge { words, ..Knowledge::default() };
-        assert!(knowledge.merge(&theirs, &name(), id(5), Words::Everywhere));
-        weigh(&knowledge, &order[..=at])
+fn states(
+    order: &[Signed<Directive>],
+    weigh: impl Fn(&ReplicatedState, &[Signed<Directive>]) -> SurvivingCluster,
+) -> Vec<SurvivingCluster> {
+    let mut state = state_without_directives();
+    let arrive = |(at, directive): (usize, &Signed<Directive>)| {
+        let directive_ids = [(directive.id(), directive.clone())].into();
+        let theirs = ReplicatedState { words: directive_ids, ..ReplicatedState::default() };
+        assert!(state.merge(&theirs, &name(), id(5), DirectiveScope::Everywhere));
+        weigh(&state, &order[..=at])
     };
     order.iter().enumerate().map(arrive).collect()
 }
 
 /// Number of delivery orders, keyed by whether there is a third directive, whether the second followed the first, and
 /// the final result on each of the two nodes.
-type Ends = BTreeMap<(bool, bool, Kept, Kept), usize>;
+type DeliveryOrderOutcomes = BTreeMap<(bool, bool, SurvivingCluster, SurvivingCluster), usize>;
 
 /// Runs every pair of delivery orders. Returns the final results, and the number of runs in which the first node
 /// switches directly from one cluster to the other.
-fn run(weigh: impl Fn(&Knowledge, &[Signed<Word>]) -> Kept + Copy) -> (Ends, usize) {
+fn run(
+    weigh: impl Fn(&ReplicatedState, &[Signed<Directive>]) -> SurvivingCluster + Copy,
+) -> (DeliveryOrderOutcomes, usize) {
     let (mut ends, mut turns) = (BTreeMap::new(), 0);
     for has_seen in [false, true] {
         for has_third in [false, true] {
-            let first = say(0, 0, &[]);
-            let second = if has_seen { say(1, 1, &[&first]) } else { say(1, 1, &[]) };
-            let third = has_third.then(|| say(2, 0, &[&first, &second]));
-            let words: Vec<Signed<Word>> = [first, second].into_iter().chain(third).collect();
-            for one in orders(&words) {
-                for other in orders(&words) {
+            let first = issue_keep_directive(0, 0, &[]);
+            let second = if has_seen {
+                issue_keep_directive(1, 1, &[&first])
+            } else {
+                issue_keep_directive(1, 1, &[])
+            };
+            let third = has_third.then(|| issue_keep_directive(2, 0, &[&first, &second]));
+            let directives: Vec<Signed<Directive>> = [first, second].into_iter().chain(third).collect();
+            for one in permutations(&directives) {
+                for other in permutations(&directives) {
                     let [one, other] = [&one, &other].map(|order| states(order, weigh));
-                    let is_turn = |pair: &[Kept]| {
-                        matches!(pair, [Kept::First, Kept::Second] | [Kept::Second, Kept::First])
+                    let is_turn = |pair: &[SurvivingCluster]| {
+                        matches!(
+                            pair,
+                            [SurvivingCluster::First, SurvivingCluster::Second]
+                                | [SurvivingCluster::Second, SurvivingCluster::First]
+                        )
                     };
                     turns += usize::from(one.windows(2).any(is_turn));
                     let end = (has_third, has_seen, *one.last().unwrap(), *other.last().unwrap());
@@ -121,44 +140,47 @@ fn run(weigh: impl Fn(&Knowledge, &[Signed<Word>]) -> Kept + Copy) -> (Ends, usi
 }
 
 #[test]
-fn every_order_of_arrival_ends_alike_on_every_node() {
-    let (ends, turns) = run(|knowledge, _| kept(knowledge));
+fn every_delivery_order_converges_on_every_node() {
+    let (ends, turns) = run(|state, _| surviving_cluster(state));
     let expected = [
-        ((false, false, Kept::Disputed, Kept::Disputed), 4),
-        ((false, true, Kept::Second, Kept::Second), 4),
-        ((true, false, Kept::First, Kept::First), 36),
-        ((true, true, Kept::First, Kept::First), 36),
+        ((false, false, SurvivingCluster::Disputed, SurvivingCluster::Disputed), 4),
+        ((false, true, SurvivingCluster::Second, SurvivingCluster::Second), 4),
+        ((true, false, SurvivingCluster::First, SurvivingCluster::First), 36),
+        ((true, true, SurvivingCluster::First, SurvivingCluster::First), 36),
     ];
     assert_eq!((ends, turns), (expected.into(), 26));
 }
 
 #[test]
-fn words_by_order_of_arrival_are_caught() {
-    let [first, _] = foundings().map(|founding| founding.id());
-    let by_arrival = |_: &Knowledge, arrived: &[Signed<Word>]| {
-        let keeps_first = matches!(&arrived.last().unwrap().said, Said::Keep { kept, .. } if *kept == first);
-        if keeps_first { Kept::First } else { Kept::Second }
+fn catches_directives_applied_in_arrival_order() {
+    let [first, _] = rival_configs().map(|initial_config| initial_config.id());
+    let by_arrival = |_: &ReplicatedState, arrived: &[Signed<Directive>]| {
+        let keeps_first =
+            matches!(&arrived.last().unwrap().said, DirectiveAction::Keep { kept, .. } if *kept == first);
+        if keeps_first { SurvivingCluster::First } else { SurvivingCluster::Second }
     };
     let (ends, _) = run(by_arrival);
     assert!(ends.keys().any(|(_, _, one, other)| one != other), "two nodes end alike: {ends:?}");
 }
 
 #[test]
-fn words_that_only_add_up_are_caught() {
-    let both_given_up = |knowledge: &Knowledge, _: &[Signed<Word>]| {
-        let mut forgetful = knowledge.clone();
+fn catches_directives_without_causal_history() {
+    let both_given_up = |state: &ReplicatedState, _: &[Signed<Directive>]| {
+        let mut forgetful = state.clone();
         forgetful.words = forgetful
             .words
             .into_values()
-            .map(|word| {
-                let node = (0..3).find(|node| id(*node) == word.node).unwrap();
-                signed(node, Word { seen: [].into(), ..(*word).clone() })
+            .map(|directive| {
+                let node = (0..3).find(|node| id(*node) == directive.node).unwrap();
+                signed(node, Directive { seen: [].into(), ..(*directive).clone() })
             })
-            .map(|word| (word.id(), word))
+            .map(|directive| (directive.id(), directive))
             .collect();
-        kept(&forgetful)
+        surviving_cluster(&forgetful)
     };
     let (ends, _) = run(both_given_up);
-    let is_decided = |(has_third, _, one, _): &(bool, bool, Kept, Kept)| *has_third && *one != Kept::Disputed;
+    let is_decided = |(has_third, _, one, _): &(bool, bool, SurvivingCluster, SurvivingCluster)| {
+        *has_third && *one != SurvivingCluster::Disputed
+    };
     assert!(!ends.keys().any(is_decided), "a third word ends nothing where none has seen another: {ends:?}");
 }

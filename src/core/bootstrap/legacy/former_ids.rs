@@ -3,12 +3,12 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use super::origin::{self, Origin};
+use super::origin::{self, MigrationOrigin};
 use crate::{
     bootstrap::{
         cluster::Voter,
-        founding::{ClusterId, Founding},
-        knowledge::{Knowledge, MAX_FOUNDINGS, Words},
+        founding::{ClusterId, InitialConfig},
+        knowledge::{DirectiveScope, MAX_INITIAL_CONFIGS, ReplicatedState},
         report::GroupReport,
     },
     node::NodeId,
@@ -17,23 +17,27 @@ use crate::{
 /// The mapping between pre-migration and current node ids, as one node sees it.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::bootstrap) struct FormerIds<'a> {
-    pub knowledge: &'a Knowledge,
+    pub knowledge: &'a ReplicatedState,
     pub me: NodeId,
-    pub words: Words,
+    pub words: DirectiveScope,
 }
 
 impl<'a> FormerIds<'a> {
     /// Returns this node's former id and other migration details, if it was migrated.
-    pub(in crate::bootstrap) fn own(self) -> Option<Origin> {
-        Origin::of(self.knowledge.reports.get(&self.me)?)
+    pub(in crate::bootstrap) fn own(self) -> Option<MigrationOrigin> {
+        MigrationOrigin::of(self.knowledge.reports.get(&self.me)?)
     }
 
     /// Returns a node's pre-migration id; an id that is already one is returned unchanged. Without a gossip key any
     /// host can claim a former id, so `forget` withdraws the claim.
     pub(in crate::bootstrap) fn former(self, id: NodeId) -> Option<NodeId> {
-        let former =
-            if id.is_legacy() { id } else { Origin::of(self.knowledge.reports.get(&id)?)?.former_id };
-        let is_withdrawn = self.words == Words::Here && id != self.me && self.knowledge.is_forgotten(former);
+        let former = if id.is_legacy() {
+            id
+        } else {
+            MigrationOrigin::of(self.knowledge.reports.get(&id)?)?.former_id
+        };
+        let is_withdrawn =
+            self.words == DirectiveScope::Here && id != self.me && self.knowledge.is_forgotten(former);
         (!is_withdrawn).then_some(former)
     }
 
@@ -75,25 +79,28 @@ impl<'a> FormerIds<'a> {
             };
             GroupReport { voters: group.voters.iter().map(rename).collect(), ..*group }
         };
-        one.names_the_same(other) || by_former_id(one).names_the_same(&by_former_id(other))
+        one.has_same_voters(other) || by_former_id(one).has_same_voters(&by_former_id(other))
     }
 
     /// Returns an initial configuration with its founders' former ids replaced by their new ones.
-    pub(in crate::bootstrap) fn renamed(self, founding: &'a Founding) -> Cow<'a, Founding> {
-        if founding.is_legacy() {
-            Cow::Owned(founding.clone().renamed(|id| self.successor(id)))
+    pub(in crate::bootstrap) fn with_current_ids(
+        self,
+        initial_config: &'a InitialConfig,
+    ) -> Cow<'a, InitialConfig> {
+        if initial_config.is_legacy() {
+            Cow::Owned(initial_config.clone().map_founder_ids(|id| self.successor(id)))
         } else {
-            Cow::Borrowed(founding)
+            Cow::Borrowed(initial_config)
         }
     }
 
     /// Returns the initial configurations that migrated nodes knew and that have no certificate, with the new ids of
     /// their founders. Like a certified one, such a configuration remains in effect after its reporter is gone.
-    pub(in crate::bootstrap) fn foundings(self) -> BTreeMap<ClusterId, Founding> {
-        let Knowledge { reports, foundings: certified, .. } = self.knowledge;
-        let (mut found, mut budget) = (BTreeMap::new(), MAX_FOUNDINGS);
+    pub(in crate::bootstrap) fn uncertified_configs(self) -> BTreeMap<ClusterId, InitialConfig> {
+        let ReplicatedState { reports, foundings: certified, .. } = self.knowledge;
+        let (mut found, mut budget) = (BTreeMap::new(), MAX_INITIAL_CONFIGS);
         for report in reports.get(&self.me).into_iter().chain(reports.values()) {
-            let id = Origin::of(report).and_then(|origin| origin.cluster_id);
+            let id = MigrationOrigin::of(report).and_then(|origin| origin.cluster_id);
             let Some(id) =
                 id.filter(|id| budget > 0 && !certified.contains_key(id) && !found.contains_key(id))
             else {
@@ -101,14 +108,14 @@ impl<'a> FormerIds<'a> {
             };
             budget -= 1;
             // The digest covers the cluster name, which `record 1` did not store and which may have changed.
-            let is_valid = |founding: &Founding| {
-                founding.id() == id
-                    && founding.is_legacy()
-                    && founding.ids().all(NodeId::is_legacy)
-                    && (report.signer() == self.me || founding.is_genuine(report.cluster()))
+            let is_valid = |initial_config: &InitialConfig| {
+                initial_config.id() == id
+                    && initial_config.is_legacy()
+                    && initial_config.ids().all(NodeId::is_legacy)
+                    && (report.signer() == self.me || initial_config.is_genuine(report.cluster()))
             };
-            if let Some(founding) = origin::founding(report).filter(is_valid) {
-                found.insert(id, founding.renamed(|id| self.successor(id)));
+            if let Some(initial_config) = origin::embedded_initial_config(report).filter(is_valid) {
+                found.insert(id, initial_config.map_founder_ids(|id| self.successor(id)));
             }
         }
         found

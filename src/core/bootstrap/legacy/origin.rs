@@ -8,22 +8,22 @@ use minicbor::{Decode, Decoder, Encode, Encoder};
 use crate::{
     bootstrap::{
         cbor,
-        founding::{ClusterId, Founding},
+        founding::{ClusterId, InitialConfig},
         report::Report,
     },
     node::{ClusterName, NodeId},
     signing::{NodeKey, Signed},
 };
 
-/// Key of the [`Origin`] in a report. It is the first entry of the map, so that a report without one costs nothing to check.
-const ORIGIN: u8 = 16;
+/// Key of the [`MigrationOrigin`] in a report. It is the first entry of the map, so that a report without one costs nothing to check.
+const ORIGIN_KEY: u8 = 16;
 /// Key of the initial configuration, which is the second entry.
-const FOUNDING: u8 = 17;
+const INITIAL_CONFIG_KEY: u8 = 17;
 
 /// The identity that a node had before the migration, and the clusters that it knew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
-pub(in crate::bootstrap) struct Origin {
+pub(in crate::bootstrap) struct MigrationOrigin {
     #[cbor(n(0), with = "cbor::node_id")]
     pub former_id: NodeId,
     /// The node's cluster before the migration; `None` if the rest of the report already describes that cluster fully.
@@ -37,23 +37,23 @@ pub(in crate::bootstrap) struct Origin {
     pub is_local: bool,
 }
 
-impl Origin {
+impl MigrationOrigin {
     /// Extracts the migration details from a report, if it has any. A node cannot claim a former id that is derived
     /// from a key.
     pub(in crate::bootstrap) fn of(report: &Signed<Report>) -> Option<Self> {
-        let origin: Self = after_key(report)?.decode().ok()?;
+        let origin: Self = decoder_at_origin(report)?.decode().ok()?;
         origin.former_id.is_legacy().then_some(origin)
     }
 
     /// Returns the clusters that the node knew before the migration.
-    pub(in crate::bootstrap) fn claims(self) -> impl Iterator<Item = ClusterId> {
+    pub(in crate::bootstrap) fn claimed_clusters(self) -> impl Iterator<Item = ClusterId> {
         self.cluster_id.into_iter().chain(self.rival)
     }
 
     /// Signs a report together with this origin and the initial configuration of its cluster.
     pub(in crate::bootstrap) fn sign(
         self,
-        founding: Option<&Founding>,
+        initial_config: Option<&InitialConfig>,
         key: &NodeKey,
         name: &ClusterName,
         report: Report,
@@ -64,28 +64,30 @@ impl Origin {
         let mut bytes = Vec::new();
         Encoder::new(&mut bytes)
             .map(count + 2)
-            .and_then(|map| map.u8(ORIGIN)?.encode(self)?.u8(FOUNDING)?.encode(founding)?.ok())
+            .and_then(|map| {
+                map.u8(ORIGIN_KEY)?.encode(self)?.u8(INITIAL_CONFIG_KEY)?.encode(initial_config)?.ok()
+            })
             .expect("writing to a vector cannot fail");
         bytes.extend(&plain[fields.position()..]);
-        Signed::encoded(key, name, report, bytes)
+        Signed::with_bytes(key, name, report, bytes)
     }
 }
 
 /// Returns the initial configuration embedded in a migrated node's report, as the node stored it. Its digest is not
 /// checked.
-pub(in crate::bootstrap) fn founding(report: &Signed<Report>) -> Option<Founding> {
-    let mut fields = after_key(report)?;
+pub(in crate::bootstrap) fn embedded_initial_config(report: &Signed<Report>) -> Option<InitialConfig> {
+    let mut fields = decoder_at_origin(report)?;
     fields.skip().ok()?;
-    (fields.u8().ok()? == FOUNDING).then(|| fields.decode().ok())?
+    (fields.u8().ok()? == INITIAL_CONFIG_KEY).then(|| fields.decode().ok())?
 }
 
 /// Returns true if this report is sent to other nodes.
 pub(in crate::bootstrap) fn is_replicated(report: &Signed<Report>) -> bool {
-    Origin::of(report).is_none_or(|origin| !origin.is_local)
+    MigrationOrigin::of(report).is_none_or(|origin| !origin.is_local)
 }
 
-fn after_key(report: &Signed<Report>) -> Option<Decoder<'_>> {
+fn decoder_at_origin(report: &Signed<Report>) -> Option<Decoder<'_>> {
     let mut fields = Decoder::new(report.bytes());
     fields.map().ok()?;
-    (fields.u8().ok()? == ORIGIN).then_some(fields)
+    (fields.u8().ok()? == ORIGIN_KEY).then_some(fields)
 }

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::origin::Origin;
+use super::origin::MigrationOrigin;
 use crate::{
     bootstrap::{
         ballot::Ballot,
         cluster::{Cluster, Voter},
-        founding::{ClusterId, Founder, Founding, Override},
-        notes::{Notes, Told},
-        record::{Accepted, FoundingRecord, NodeRecord},
-        report::{Generation, GroupReport, ListIndex, Report},
+        founding::{ClusterId, Founder, InitialConfig, Override},
+        notes::{BootstrapRecipient, StartHistory},
+        record::{AcceptedProposal, BootstrapRecord, NodeRecord},
+        report::{GroupReport, ListIndex, Report, VoterListGeneration},
         server_id::ServerId,
     },
     node::{ClusterName, Endpoints, Epoch, NodeId, Role, check_endpoint},
@@ -33,7 +33,7 @@ pub struct LegacyRecord {
 struct State {
     node_id: NodeId,
     promised: Option<Ballot>,
-    accepted: Option<Accepted>,
+    accepted: Option<AcceptedProposal>,
     cluster: Option<StoredCluster>,
     /// A second cluster with the same name.
     rival: Option<ClusterId>,
@@ -89,21 +89,25 @@ impl LegacyRecord {
         let has_seat = is_voter || cluster.as_ref().is_some_and(|cluster| cluster.has_founder(former_id));
         // A list would make this cluster the node's own, and so end a conflict in which a non-member has to wait.
         let is_listed = |cluster: &&Cluster| cluster.established && (has_seat || rival.is_none());
-        let group = cluster.as_ref().filter(is_listed).map(group);
-        let founding = cluster.as_ref().and_then(|cluster| cluster.founding.as_ref());
-        let origin = Origin {
+        let group = cluster.as_ref().filter(is_listed).map(to_group_report);
+        let initial_config = cluster.as_ref().and_then(|cluster| cluster.founding.as_ref());
+        let origin = MigrationOrigin {
             former_id,
-            cluster_id: cluster.as_ref().map(|it| it.id).filter(|_| founding.is_some() || group.is_none()),
+            cluster_id: cluster
+                .as_ref()
+                .map(|it| it.id)
+                .filter(|_| initial_config.is_some() || group.is_none()),
             rival,
             is_local: role == Role::Observer && !has_seat,
         };
-        let report = origin.sign(founding, &key, name, Report { number: 1, group, ..Report::default() });
-        let mut record = FoundingRecord {
+        let report =
+            origin.sign(initial_config, &key, name, Report { number: 1, group, ..Report::default() });
+        let mut record = BootstrapRecord {
             cluster_name: Some(name.clone()),
             promised,
             accepted,
-            notes: cluster.as_ref().map(|cluster| notes(cluster, claim, is_voter, has_seat)),
-            ..FoundingRecord::blank(key)
+            notes: cluster.as_ref().map(|cluster| to_start_history(cluster, claim, is_voter, has_seat)),
+            ..BootstrapRecord::blank(key)
         };
         record.knowledge.reports.insert(record.node_id(), report);
         NodeRecord { epoch: self.epoch, founding: record }
@@ -112,16 +116,16 @@ impl LegacyRecord {
 
 impl From<StoredCluster> for Cluster {
     fn from(StoredCluster { id, founding, voters, config_index, established }: StoredCluster) -> Self {
-        let founding = founding.map(|StoredFounding { id, ballot, founders, operator }| {
+        let initial_config = founding.map(|StoredFounding { id, ballot, founders, operator }| {
             let operator = operator.map(|it| Override { overrides: it.overrides, ..Override::default() });
-            Founding::stored(id, ballot, founders, operator)
+            InitialConfig::from_legacy_parts(id, ballot, founders, operator)
         });
-        Self { id, founding, voters, config_index, established }
+        Self { id, founding: initial_config, voters, config_index, established }
     }
 }
 
 /// Converts the stored voter list into a report of the local server.
-fn group(cluster: &Cluster) -> GroupReport {
+fn to_group_report(cluster: &Cluster) -> GroupReport {
     // At index 0 the list is usually just the founders, and any list that a server reports must take precedence over that.
     let founders = cluster.founding.clone().map(Cluster::founded).map(|it| it.voters).unwrap_or_default();
     let is_given = cluster.config_index > 0 || cluster.voters != founders;
@@ -133,23 +137,23 @@ fn group(cluster: &Cluster) -> GroupReport {
         index: ListIndex { is_given, value: cluster.config_index },
         voters,
         heard: None,
-        generation: Generation::default(),
+        generation: VoterListGeneration::default(),
         highest_number: None,
     }
 }
 
 /// Builds the local server's start history. The old format did not record whether the server was started, so it counts
 /// as started if the record suggests it.
-fn notes(cluster: &Cluster, claim: Option<Claim>, is_voter: bool, has_seat: bool) -> Notes {
+fn to_start_history(cluster: &Cluster, claim: Option<Claim>, is_voter: bool, has_seat: bool) -> StartHistory {
     let server_id = claim.filter(|claim| claim.cluster_id == cluster.id).map(|claim| claim.server_id);
     // `exec` named servers by a UUID in a hidden file, which survives `rm -r DIR/*`. Other ids are lost with the data.
     let was_launched = server_id.as_ref().is_some_and(|id| Uuid::parse_str(&id.to_string()).is_ok());
-    Notes {
-        told: server_id.map_or(Told::Nobody, Told::Server),
+    StartHistory {
+        told: server_id.map_or(BootstrapRecipient::Nobody, BootstrapRecipient::Server),
         begun: was_launched || cluster.established && is_voter,
         named: is_voter,
         // A server that was told to join may have done so without any list showing it.
         newcomer: !has_seat,
-        ..Notes::new(cluster.id)
+        ..StartHistory::new(cluster.id)
     }
 }

@@ -4,51 +4,51 @@
 //! input. Both must give the same responses and reach the same state.
 
 use super::{
-    agent::{Agent, Answer},
-    founder::{Founder, Kind},
+    agent::{Agent, ModelDecisionKind},
+    founder::{FounderModelState, Kind},
 };
 
 /// An input that the model check applies to a founder's agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Input {
-    AskBlank,
-    AskWithData,
-    BeginBlank,
-    BeginWithData,
-    SeeBlank(usize),
-    Hear,
+    RequestEmpty,
+    RequestWithData,
+    StartEmpty,
+    StartWithData,
+    PeerIsEmpty(usize),
+    LearnEstablished,
     Restart,
 }
 
 const INPUTS: [Input; 8] = [
-    Input::AskBlank,
-    Input::AskWithData,
-    Input::BeginBlank,
-    Input::BeginWithData,
-    Input::SeeBlank(1),
-    Input::SeeBlank(2),
-    Input::Hear,
+    Input::RequestEmpty,
+    Input::RequestWithData,
+    Input::StartEmpty,
+    Input::StartWithData,
+    Input::PeerIsEmpty(1),
+    Input::PeerIsEmpty(2),
+    Input::LearnEstablished,
     Input::Restart,
 ];
 
 /// Number of inputs in each sequence.
-const LENGTH: u32 = 4;
+const SEQUENCE_LENGTH: u32 = 4;
 
 impl Input {
-    fn give(self, agent: &mut Agent, kind: Kind) -> Option<Answer> {
-        let has_data = matches!(self, Self::AskWithData | Self::BeginWithData);
+    fn apply(self, agent: &mut Agent, kind: Kind) -> Option<ModelDecisionKind> {
+        let has_data = matches!(self, Self::RequestWithData | Self::StartWithData);
         match self {
-            Self::AskBlank | Self::AskWithData => {
+            Self::RequestEmpty | Self::RequestWithData => {
                 agent.attest(kind, has_data);
-                Some(if kind == Kind::Exec { agent.answer() } else { agent.ask(true) })
+                Some(if kind == Kind::Exec { agent.decision() } else { agent.request_decision(true) })
             }
-            Self::BeginBlank | Self::BeginWithData => Some(agent.begin(has_data)),
-            Self::SeeBlank(other) => {
-                agent.see_blank(other);
+            Self::StartEmpty | Self::StartWithData => Some(agent.report_starting(has_data)),
+            Self::PeerIsEmpty(other) => {
+                agent.receive_empty_response(other);
                 None
             }
-            Self::Hear => {
-                agent.hear(1);
+            Self::LearnEstablished => {
+                agent.learn_established(1);
                 None
             }
             Self::Restart => {
@@ -61,24 +61,29 @@ impl Input {
 
 /// Builds an agent from a model state. If a check that all founders are empty is in progress, its server is waiting to
 /// start.
-fn made(kind: Kind, of: &Founder) -> Agent {
-    if of.look.is_some() { Agent::beside_waiting(0, kind, of) } else { Agent::restarted(0, of) }
+fn build_agent(kind: Kind, of: &FounderModelState) -> Agent {
+    if of.empty_check.is_some() { Agent::with_waiting_server(0, kind, of) } else { Agent::restarted(0, of) }
 }
 
 #[test]
-fn a_machine_that_lives_on_does_as_one_that_is_made_from_the_small_state() {
+fn long_lived_machine_matches_one_rebuilt_from_model_state() {
     for kind in [Kind::Exec, Kind::Polls] {
-        for start in [Founder::NEW, Founder { begun: true, ..Founder::NEW }] {
-            for number in 0..INPUTS.len().pow(LENGTH) {
+        for start in [FounderModelState::NEW, FounderModelState { started: true, ..FounderModelState::NEW }] {
+            for number in 0..INPUTS.len().pow(SEQUENCE_LENGTH) {
                 let digit = |place| INPUTS[number / INPUTS.len().pow(place) % INPUTS.len()];
-                let inputs: Vec<Input> = (0..LENGTH).map(digit).collect();
-                let (mut lives, mut small) = (made(kind, &start), start);
+                let inputs: Vec<Input> = (0..SEQUENCE_LENGTH).map(digit).collect();
+                let (mut lives, mut small) = (build_agent(kind, &start), start);
                 for (at, input) in inputs.iter().enumerate() {
-                    let mut anew = made(kind, &small);
-                    let answers = [&mut lives, &mut anew].map(|agent| input.give(agent, kind));
+                    let mut anew = build_agent(kind, &small);
+                    let answers = [&mut lives, &mut anew].map(|agent| input.apply(agent, kind));
                     assert_eq!(answers[0], answers[1], "{kind:?}, {start:?}: {:?}", &inputs[..=at]);
-                    small = anew.founder(&small);
-                    assert_eq!(lives.founder(&start), small, "{kind:?}, {start:?}: {:?}", &inputs[..=at]);
+                    small = anew.to_model_state(&small);
+                    assert_eq!(
+                        lives.to_model_state(&start),
+                        small,
+                        "{kind:?}, {start:?}: {:?}",
+                        &inputs[..=at]
+                    );
                 }
             }
         }

@@ -54,25 +54,25 @@ pub(super) enum Mutant {
     /// The response to a heartbeat is not recorded.
     IgnoresHeartbeat,
     /// `d`: a server that has lost its data starts on a decision that was made while it still had data.
-    StartsBlank,
+    StartsAfterDataLoss,
     /// `S`: the founders are checked only once, so they may not all have been empty at the same moment.
     OneRound,
     /// `C`: the result of the check that all founders are empty is reused for a later start.
-    CachedLook,
+    ReusesEmptyCheck,
     /// `a`: the agent can crash after returning a decision but before persisting that it did so.
-    NotesLate,
+    PersistsDecisionLate,
     /// `b`: a server is started before the start is persisted.
-    BeginsLate,
+    PersistsStartLate,
     /// `s`: the agent does not persist that its server reported having data.
     IgnoresData,
     /// `x`: a server whose state cannot be checked counts as empty.
-    UnseenIsBlank,
+    AssumesUncheckedIsEmpty,
     /// `o`: only one of the other founders is checked for data.
-    OneOther,
+    ChecksOnePeer,
     /// `l`: founders still report themselves as empty after learning that the cluster is established.
-    DeafLook,
+    ReportsEmptyAfterEstablished,
     /// `e`: a successful check that all founders are empty still allows a bootstrap after the cluster is established.
-    LookDecides,
+    BootstrapsAfterEstablished,
 }
 
 /// Parameters of one run of the decision model check.
@@ -82,14 +82,14 @@ pub(super) struct Instance {
     pub(super) mutant: Option<Mutant>,
     /// True if the check that all founders are empty is one atomic step. Otherwise each founder is queried separately
     /// in two rounds, as in production.
-    pub(super) at_once: bool,
+    pub(super) atomic_check: bool,
     /// Number of Raft terms in which a leader may be elected.
     pub(super) terms: u8,
     /// True if other founders can see that a polling server is empty and waiting. False disables this rule (`w`).
     pub(super) pollers_seen: bool,
     /// True if no server starts while another founder checks that all founders are empty. False disables this rule
     /// (`f`).
-    pub(super) holds: bool,
+    pub(super) holds_starts: bool,
     /// True if people and monitors request the decision anonymously.
     pub(super) readers: bool,
 }
@@ -101,10 +101,10 @@ impl Instance {
         Self {
             kinds,
             mutant: None,
-            at_once: false,
+            atomic_check: false,
             terms: 1,
             pollers_seen: true,
-            holds: true,
+            holds_starts: true,
             readers: false,
         }
     }
@@ -112,7 +112,7 @@ impl Instance {
 
 /// The agent's record of which server it has told to bootstrap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Told {
+pub(super) enum ModelRecipient {
     Nobody,
     /// Only anonymous requests have received the decision.
     Anonymous,
@@ -127,7 +127,7 @@ pub(super) enum Told {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Process {
     /// Not running. The server or its launcher is waiting for a decision.
-    Waits,
+    Waiting,
     /// Not running. The server was told to bootstrap while it had no data.
     Told,
     /// Not running. The server was told to bootstrap while it had data.
@@ -135,28 +135,28 @@ pub(super) enum Process {
     /// Not running. The server was told to resume.
     ToldToResume,
     /// Not running. `exec` has reported that it is about to start the server.
-    Begun,
+    Starting,
     Up,
-    Leads,
+    Leader,
 }
 
 impl Process {
     pub(super) fn is_up(self) -> bool {
-        matches!(self, Self::Up | Self::Leads)
+        matches!(self, Self::Up | Self::Leader)
     }
 }
 
 /// Progress of the check that all founders are empty: the number of completed rounds, and a bit set of the founders
 /// seen empty in the current round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Progress {
+pub(super) struct ModelEmptyCheckProgress {
     pub(super) rounds: u8,
-    pub(super) seen: u8,
+    pub(super) confirmed: u8,
 }
 
-impl Progress {
-    pub(super) const BEGUN: Self = Self { rounds: 0, seen: 0 };
-    pub(super) const PASSED: Self = Self { rounds: 2, seen: 0 };
+impl ModelEmptyCheckProgress {
+    pub(super) const STARTED: Self = Self { rounds: 0, confirmed: 0 };
+    pub(super) const PASSED: Self = Self { rounds: 2, confirmed: 0 };
 }
 
 /// A server's persistent Raft state: its term, its vote, and whether it has the model's single write.
@@ -170,41 +170,45 @@ pub(super) struct Disk {
 /// Model state of one founder: the agent's state, the server process and the disk. A `disk` of `None` is an empty data
 /// directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Founder {
-    pub(super) told: Told,
-    pub(super) begun: bool,
+pub(super) struct FounderModelState {
+    pub(super) recipient: ModelRecipient,
+    pub(super) started: bool,
     pub(super) established: bool,
     pub(super) process: Process,
-    pub(super) look: Option<Progress>,
+    pub(super) empty_check: Option<ModelEmptyCheckProgress>,
     pub(super) disk: Option<Disk>,
 }
 
-impl Founder {
+impl FounderModelState {
     pub(super) const NEW: Self = Self {
-        told: Told::Nobody,
-        begun: false,
+        recipient: ModelRecipient::Nobody,
+        started: false,
         established: false,
-        process: Process::Waits,
-        look: None,
+        process: Process::Waiting,
+        empty_check: None,
         disk: None,
     };
 
     /// Returns true if the agent has recorded a start, or has told an identified server to bootstrap.
-    pub(super) fn is_noted(&self) -> bool {
-        self.begun || !matches!(self.told, Told::Nobody | Told::Anonymous)
+    pub(super) fn has_start_history(&self) -> bool {
+        self.started || !matches!(self.recipient, ModelRecipient::Nobody | ModelRecipient::Anonymous)
     }
 
     /// Returns this founder after its data directory is emptied, which also stops a running server.
     pub(super) fn wiped(self, kind: Kind) -> Self {
-        let told = if self.told == Told::This && !kind.keeps_id() { Told::Former } else { self.told };
-        let process = if self.process.is_up() { Process::Waits } else { self.process };
-        Self { told, process, disk: None, ..self }
+        let told = if self.recipient == ModelRecipient::This && !kind.keeps_id() {
+            ModelRecipient::Former
+        } else {
+            self.recipient
+        };
+        let process = if self.process.is_up() { Process::Waiting } else { self.process };
+        Self { recipient: told, process, disk: None, ..self }
     }
 
     /// Returns this founder's state after a permutation that renumbers founder `names[n]` as `n`.
-    pub(super) fn renamed(mut self, names: [usize; 3]) -> Self {
+    pub(super) fn permuted(mut self, names: [usize; 3]) -> Self {
         let new = |old: usize| u8::try_from(names.iter().position(|name| *name == old).unwrap()).unwrap();
-        if let Some(Progress { seen, .. }) = &mut self.look {
+        if let Some(ModelEmptyCheckProgress { confirmed: seen, .. }) = &mut self.empty_check {
             *seen = (0..3).filter(|old| *seen & (1 << old) != 0).map(|old| 1 << new(old)).sum();
         }
         if let Some(Disk { vote: Some(vote), .. }) = &mut self.disk {
@@ -215,21 +219,22 @@ impl Founder {
 
     /// Normalises the start history to reduce the state space. A recorded start, a decision given to an earlier server
     /// id and a decision given to several ids always lead to the same behaviour, as
-    /// `instances::notes_that_are_judged_alike_lead_alike` checks.
-    pub(super) fn plain(self) -> Self {
-        let is_dirty = self.begun || matches!(self.told, Told::Former | Told::Anybody);
-        let told = if is_dirty { Told::Nobody } else { self.told };
-        Self { told, begun: is_dirty, ..self }
+    /// `instances::equivalent_start_histories_have_same_transitions` checks.
+    pub(super) fn normalized(self) -> Self {
+        let is_dirty =
+            self.started || matches!(self.recipient, ModelRecipient::Former | ModelRecipient::Anybody);
+        let told = if is_dirty { ModelRecipient::Nobody } else { self.recipient };
+        Self { recipient: told, started: is_dirty, ..self }
     }
 }
 
 /// A transition of one founder, with its label for traces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Step {
-    pub(super) next: Founder,
+    pub(super) next: FounderModelState,
     pub(super) label: &'static str,
     /// True if the transition loses data.
-    pub(super) loses: bool,
+    pub(super) loses_data: bool,
     /// True if the transition is normal progress, not a failure or an anonymous read.
-    pub(super) is_good: bool,
+    pub(super) is_progress: bool,
 }

@@ -12,23 +12,23 @@
 //!
 //! The reference model has one extra rule: a server that never reports itself is told to bootstrap only once. The
 //! production code repeats the decision, with the remark `server_unknown`.
-//! `a_lost_disk_of_a_server_that_attests_nothing_is_not_seen` shows the cost.
+//! `disk_loss_of_server_that_never_reports_is_undetectable` shows the cost.
 
 use std::collections::BTreeMap;
 
 use super::{
-    agent::{Agent, Answer, is_seen},
-    ends::{End, ends},
-    founder::{Founder, Instance, Kind, Mutant, Told},
-    search::{Explorer, Write},
+    agent::{Agent, ModelDecisionKind, appears_empty},
+    ends::{FinalOutcomeClass, classify_outcomes},
+    founder::{FounderModelState, Instance, Kind, ModelRecipient, Mutant},
+    search::{DecisionExplorer, Write},
     steps,
 };
 
 /// Explores an instance, and panics with a trace if a property is violated.
-fn search(kinds: &str, change: impl FnOnce(&mut Instance)) -> Explorer {
+fn search(kinds: &str, change: impl FnOnce(&mut Instance)) -> DecisionExplorer {
     let mut instance = Instance::of(kinds);
     change(&mut instance);
-    let mut explorer = Explorer::new(instance);
+    let mut explorer = DecisionExplorer::new(instance);
     if let Err(broken) = explorer.search() {
         panic!("{kinds}: {broken}");
     }
@@ -36,20 +36,23 @@ fn search(kinds: &str, change: impl FnOnce(&mut Instance)) -> Explorer {
 }
 
 /// Explores an instance that is expected to be unsafe, and panics if no property is violated.
-fn caught(kinds: &str, mutant: Option<Mutant>, at_once: bool) {
-    let instance = Instance { mutant, at_once, ..Instance::of(kinds) };
-    let mut explorer = Explorer::new(instance);
+fn assert_violation_found(kinds: &str, mutant: Option<Mutant>, at_once: bool) {
+    let instance = Instance { mutant, atomic_check: at_once, ..Instance::of(kinds) };
+    let mut explorer = DecisionExplorer::new(instance);
     let broken = explorer.search().expect_err("it was not caught");
-    println!("{kinds} without {mutant:?}, after {} states: {broken}", explorer.ways.len());
+    println!("{kinds} without {mutant:?}, after {} states: {broken}", explorer.visited.len());
 }
 
 /// The maximum and minimum number of servers that end up running, and the number of states with that outcome.
-type Counted = ((usize, usize), usize);
+type OutcomeStateCount = ((usize, usize), usize);
 
 /// Counts the states by their best and worst final outcome, including only the outcomes that match `is_meant`.
-fn counted(explorer: &mut Explorer, is_meant: impl Fn(&End) -> bool) -> BTreeMap<(usize, usize), usize> {
+fn count_outcomes(
+    explorer: &mut DecisionExplorer,
+    is_meant: impl Fn(&FinalOutcomeClass) -> bool,
+) -> BTreeMap<(usize, usize), usize> {
     let mut counted = BTreeMap::new();
-    for (end, (count, _)) in ends(explorer) {
+    for (end, (count, _)) in classify_outcomes(explorer) {
         if is_meant(&end) {
             *counted.entry((end.best, end.worst)).or_default() += count;
         }
@@ -57,45 +60,45 @@ fn counted(explorer: &mut Explorer, is_meant: impl Fn(&End) -> bool) -> BTreeMap
     counted
 }
 
-fn before_the_write(lost: u8) -> impl Fn(&End) -> bool {
+fn before_the_write(lost: u8) -> impl Fn(&FinalOutcomeClass) -> bool {
     move |end| end.write == Write::None && end.lost == lost
 }
 
 /// Checks each safe kind of server on its own, with both the atomic and the two-round check for empty founders. Also
 /// checks `exec` over two Raft terms.
 #[test]
-fn three_of_a_kind_lose_no_write_and_have_no_two_leaders() {
+fn same_kind_servers_lose_no_write_and_elect_one_leader_per_term() {
     for kinds in ["EEE", "ppp", "HHH", "PPP", "kkk"] {
         for at_once in [true, false] {
-            let explorer = search(kinds, |instance| instance.at_once = at_once);
-            println!("{kinds}, look at once {at_once}: {} states", explorer.ways.len());
+            let explorer = search(kinds, |instance| instance.atomic_check = at_once);
+            println!("{kinds}, look at once {at_once}: {} states", explorer.visited.len());
         }
     }
     let explorer = search("EEE", |instance| instance.terms = 2);
-    println!("EEE, two terms: {} states", explorer.ways.len());
+    println!("EEE, two terms: {} states", explorer.visited.len());
 }
 
 #[test]
-fn mixed_kinds_lose_no_write_and_have_no_two_leaders() {
+fn mixed_kinds_lose_no_write_and_elect_one_leader_per_term() {
     for kinds in ["EEp", "Epk", "EPP"] {
-        println!("{kinds}: {} states", search(kinds, |_| {}).ways.len());
+        println!("{kinds}: {} states", search(kinds, |_| {}).visited.len());
     }
 }
 
 #[test]
-fn all_mixtures_in_two_terms_lose_no_write_and_have_no_two_leaders() {
+fn all_kind_combinations_are_safe_over_two_terms() {
     for kinds in
         ["EEE", "EEp", "EEP", "EEk", "Epp", "EpP", "Epk", "EPP", "EPk", "Ekk", "ppp", "ppP", "ppk", "pPP"]
             .into_iter()
             .chain(["pPk", "pkk", "PPP", "PPk", "Pkk", "kkk"])
     {
-        println!("{kinds}: {} states", search(kinds, |instance| instance.terms = 2).ways.len());
+        println!("{kinds}: {} states", search(kinds, |instance| instance.terms = 2).visited.len());
     }
 }
 
 #[test]
-fn the_states_before_the_write_end_as_in_the_model() {
-    let figures: [(&str, bool, [[Counted; 5]; 3]); 3] = [
+fn outcomes_before_first_write_match_reference_model() {
+    let figures: [(&str, bool, [[OutcomeStateCount; 5]; 3]); 3] = [
         (
             "EEE",
             true,
@@ -125,10 +128,10 @@ fn the_states_before_the_write_end_as_in_the_model() {
         ),
     ];
     for (kinds, at_once, expected) in figures {
-        let mut explorer = search(kinds, |instance| instance.at_once = at_once);
+        let mut explorer = search(kinds, |instance| instance.atomic_check = at_once);
         for (lost, expected) in (0..).zip(expected) {
             let expected: BTreeMap<_, _> = expected.into_iter().filter(|(_, count)| *count > 0).collect();
-            let found = counted(&mut explorer, before_the_write(lost));
+            let found = count_outcomes(&mut explorer, before_the_write(lost));
             assert_eq!(found, expected, "{kinds}, {lost} disks lost, look at once {at_once}");
         }
     }
@@ -137,23 +140,25 @@ fn the_states_before_the_write_end_as_in_the_model() {
 /// If no disk is lost and every waiting server is visible, all founders can retry a failed first start in every
 /// interleaving.
 #[test]
-fn without_a_lost_disk_no_race_leaves_a_server_behind() {
+fn no_race_strands_server_unless_disk_is_lost() {
     for kinds in ["EEE", "ppp", "kkk"] {
-        let mut explorer = search(kinds, |instance| instance.at_once = true);
-        let found = counted(&mut explorer, |end| end.lost == 0);
+        let mut explorer = search(kinds, |instance| instance.atomic_check = true);
+        let found = count_outcomes(&mut explorer, |end| end.lost == 0);
         assert!(found.keys().all(|(best, worst)| best == worst), "{kinds}: {found:?}");
         let best = found[&(3, 3)];
-        let mut unseen = search("ppp", |instance| (instance.at_once, instance.pollers_seen) = (true, false));
+        let mut unseen =
+            search("ppp", |instance| (instance.atomic_check, instance.pollers_seen) = (true, false));
         if kinds == "ppp" {
-            let found = counted(&mut unseen, |end| end.lost == 0);
+            let found = count_outcomes(&mut unseen, |end| end.lost == 0);
             assert!(
                 found[&(3, 3)] < best,
                 "w: a poller that waits and is not seen is left behind: {found:?}"
             );
         }
     }
-    let mut explorer = search("EEE", |instance| (instance.at_once, instance.holds) = (false, false));
-    let hasty = counted(&mut explorer, |end| end.lost == 0);
+    let mut explorer =
+        search("EEE", |instance| (instance.atomic_check, instance.holds_starts) = (false, false));
+    let hasty = count_outcomes(&mut explorer, |end| end.lost == 0);
     assert!(hasty.contains_key(&(3, 1)), "f: started while others look, one is left alone: {hasty:?}");
 }
 
@@ -161,17 +166,17 @@ fn without_a_lost_disk_no_race_leaves_a_server_behind() {
 fn anonymous_reads_lose_no_write_and_strand_no_founder() {
     for kinds in ["EEE", "ppp", "HHH", "PPP", "kkk"] {
         let explorer = search(kinds, |instance| instance.readers = true);
-        println!("{kinds} with readers: {} states", explorer.ways.len());
+        println!("{kinds} with readers: {} states", explorer.visited.len());
         assert_eq!(stranded(&explorer), None, "{kinds}");
     }
 }
 
 /// Returns a founder whose empty server may bootstrap before an anonymous read but not after it, if there is one.
-fn stranded(explorer: &Explorer) -> Option<Founder> {
+fn stranded(explorer: &DecisionExplorer) -> Option<FounderModelState> {
     let instance = &explorer.instance;
-    let may_initialise = |founder: &Founder| {
-        let founder = Founder { look: None, disk: None, ..*founder };
-        Agent::beside_waiting(0, instance.kinds[0], &founder).answer() == Answer::Bootstrap
+    let may_initialise = |founder: &FounderModelState| {
+        let founder = FounderModelState { empty_check: None, disk: None, ..*founder };
+        Agent::with_waiting_server(0, instance.kinds[0], &founder).decision() == ModelDecisionKind::Bootstrap
     };
     let founders = (0..explorer.founders()).map(|number| *explorer.founder(number));
     founders.filter(may_initialise).find(|founder| {
@@ -181,121 +186,123 @@ fn stranded(explorer: &Explorer) -> Option<Founder> {
 }
 
 #[test]
-fn a_read_that_counts_as_a_start_is_caught() {
+fn catches_anonymous_read_counted_as_start() {
     for kinds in ["EEE", "ppp"] {
         let explorer = search(kinds, |instance| {
-            (instance.readers, instance.at_once, instance.mutant) = (true, true, Some(Mutant::ReadClaims));
+            (instance.readers, instance.atomic_check, instance.mutant) =
+                (true, true, Some(Mutant::ReadClaims));
         });
-        assert_eq!(stranded(&explorer), Some(Founder::NEW), "{kinds}");
+        assert_eq!(stranded(&explorer), Some(FounderModelState::NEW), "{kinds}");
     }
 }
 
 #[test]
-fn a_read_that_hides_a_start_is_caught() {
+fn catches_anonymous_read_that_hides_start() {
     for mutant in [Mutant::ReadReleases, Mutant::StaysAnonymous] {
         let instance = Instance { mutant: Some(mutant), readers: true, ..Instance::of("ppp") };
-        let broken = Explorer::new(instance).search().expect_err("it was not caught");
+        let broken = DecisionExplorer::new(instance).search().expect_err("it was not caught");
         println!("{mutant:?}: {broken}");
     }
 }
 
 #[test]
-fn an_unrecorded_response_to_a_heartbeat_is_caught() {
-    caught("HHH", Some(Mutant::IgnoresHeartbeat), false);
+fn catches_unrecorded_heartbeat_response() {
+    assert_violation_found("HHH", Some(Mutant::IgnoresHeartbeat), false);
 }
 
 #[test]
-fn a_start_without_data_on_the_answer_for_data_is_caught() {
-    caught("EEE", Some(Mutant::StartsBlank), false);
-    caught("ppp", Some(Mutant::StartsBlank), false);
+fn catches_empty_start_on_decision_made_before_data_loss() {
+    assert_violation_found("EEE", Some(Mutant::StartsAfterDataLoss), false);
+    assert_violation_found("ppp", Some(Mutant::StartsAfterDataLoss), false);
 }
 
 #[test]
-fn a_look_that_is_no_moment_is_caught() {
-    caught("EEE", Some(Mutant::OneRound), false);
+fn catches_single_round_empty_data_check() {
+    assert_violation_found("EEE", Some(Mutant::OneRound), false);
 }
 
 #[test]
-fn a_look_that_outlives_its_wait_is_caught() {
-    caught("EEE", Some(Mutant::CachedLook), true);
+fn catches_reused_empty_data_check() {
+    assert_violation_found("EEE", Some(Mutant::ReusesEmptyCheck), true);
 }
 
 #[test]
-fn an_answer_before_its_note_is_caught() {
-    caught("ppp", Some(Mutant::NotesLate), false);
+fn catches_decision_returned_before_it_is_persisted() {
+    assert_violation_found("ppp", Some(Mutant::PersistsDecisionLate), false);
 }
 
 #[test]
-fn a_start_before_its_note_is_caught() {
-    caught("EEE", Some(Mutant::BeginsLate), false);
+fn catches_server_started_before_start_is_persisted() {
+    assert_violation_found("EEE", Some(Mutant::PersistsStartLate), false);
 }
 
 #[test]
-fn data_that_was_attested_and_not_noted_is_caught() {
-    caught("kkk", Some(Mutant::IgnoresData), false);
+fn catches_reported_data_that_is_not_persisted() {
+    assert_violation_found("kkk", Some(Mutant::IgnoresData), false);
 }
 
 #[test]
-fn a_server_that_cannot_be_looked_at_and_counts_as_blank_is_caught() {
-    caught("EEE", Some(Mutant::UnseenIsBlank), false);
+fn catches_unchecked_server_assumed_empty() {
+    assert_violation_found("EEE", Some(Mutant::AssumesUncheckedIsEmpty), false);
 }
 
 #[test]
-fn a_look_at_one_other_is_caught() {
-    caught("EEE", Some(Mutant::OneOther), true);
+fn catches_empty_data_check_of_only_one_peer() {
+    assert_violation_found("EEE", Some(Mutant::ChecksOnePeer), true);
 }
 
 #[test]
-fn a_look_that_does_not_hear_of_the_group_is_caught() {
-    caught("EEE", Some(Mutant::DeafLook), true);
+fn catches_empty_response_after_cluster_is_established() {
+    assert_violation_found("EEE", Some(Mutant::ReportsEmptyAfterEstablished), true);
 }
 
 #[test]
-fn a_look_that_decides_once_the_group_exists_is_caught() {
-    caught("EEE", Some(Mutant::LookDecides), true);
+fn catches_bootstrap_on_passed_check_after_cluster_is_established() {
+    assert_violation_found("EEE", Some(Mutant::BootstrapsAfterEstablished), true);
 }
 
 #[test]
-fn an_id_that_outlives_the_data_is_caught() {
-    caught("KKK", None, false);
+fn server_id_that_survives_data_loss_is_unsafe() {
+    assert_violation_found("KKK", None, false);
 }
 
 /// The agent receives the same requests as from a reader followed by a new server, so no rule can tell the two apart.
 #[test]
-fn a_disk_that_is_lost_before_the_first_report_is_not_seen() {
-    caught("LLL", None, false);
+fn disk_loss_before_first_report_is_undetectable() {
+    assert_violation_found("LLL", None, false);
 }
 
 #[test]
-fn a_lost_disk_of_a_server_that_attests_nothing_is_not_seen() {
-    caught("UUU", None, false);
+fn disk_loss_of_server_that_never_reports_is_undetectable() {
+    assert_violation_found("UUU", None, false);
 }
 
 /// The search merges equivalent start histories into one state. This is sound only if they have the same transitions.
 #[test]
-fn notes_that_are_judged_alike_lead_alike() {
+fn equivalent_start_histories_have_same_transitions() {
     for kinds in ["EEE", "ppp", "PPP", "kkk", "KKK"] {
-        let explorer = search_any(kinds);
+        let explorer = search_ignoring_violations(kinds);
         let instance = explorer.instance;
-        let dirty: Vec<Founder> = (0..explorer.founders()).map(|number| *explorer.founder(number)).collect();
-        for founder in dirty.into_iter().filter(|founder| founder.begun) {
+        let dirty: Vec<FounderModelState> =
+            (0..explorer.founders()).map(|number| *explorer.founder(number)).collect();
+        for founder in dirty.into_iter().filter(|founder| founder.started) {
             let same = [
-                Founder { begun: false, told: Told::Former, ..founder },
-                Founder { begun: false, told: Told::Anybody, ..founder },
-                Founder { told: Told::This, ..founder },
+                FounderModelState { started: false, recipient: ModelRecipient::Former, ..founder },
+                FounderModelState { started: false, recipient: ModelRecipient::Anybody, ..founder },
+                FounderModelState { recipient: ModelRecipient::This, ..founder },
             ];
-            for other in same.into_iter().filter(|other| instance.kinds[0] != Kind::Exec || other.begun) {
-                let plain = |founder: &Founder| {
+            for other in same.into_iter().filter(|other| instance.kinds[0] != Kind::Exec || other.started) {
+                let plain = |founder: &FounderModelState| {
                     let steps = steps::steps(0, founder, &instance).into_iter();
                     let mut next: Vec<_> = steps
-                        .map(|step| (step.next.plain(), step.label, step.loses))
-                        .filter(|(next, ..)| *next != founder.plain())
+                        .map(|step| (step.next.normalized(), step.label, step.loses_data))
+                        .filter(|(next, ..)| *next != founder.normalized())
                         .collect();
                     next.sort_unstable();
                     next
                 };
                 assert_eq!(plain(&founder), plain(&other), "{founder:?} and {other:?}");
-                let seen = |founder: &Founder| is_seen(0, instance.kinds[0], founder, true);
+                let seen = |founder: &FounderModelState| appears_empty(0, instance.kinds[0], founder, true);
                 assert_eq!(seen(&founder), seen(&other));
             }
         }
@@ -303,28 +310,31 @@ fn notes_that_are_judged_alike_lead_alike() {
 }
 
 /// Explores an instance, ignoring any property violation.
-fn search_any(kinds: &str) -> Explorer {
-    let mut explorer = Explorer::new(Instance::of(kinds));
+fn search_ignoring_violations(kinds: &str) -> DecisionExplorer {
+    let mut explorer = DecisionExplorer::new(Instance::of(kinds));
     explorer.search().ok();
     explorer
 }
 
 /// Translating a founder's model state into a state machine and back gives the same state.
 #[test]
-fn the_translation_loses_nothing() {
+fn model_state_round_trips_through_state_machine() {
     for kinds in ["EEE", "PPP", "kkk", "UUU"] {
-        let explorer = search_any(kinds);
+        let explorer = search_ignoring_violations(kinds);
         for number in 0..explorer.founders() {
             let founder = *explorer.founder(number);
-            let waits = founder.look.is_some() && founder.disk.is_none();
+            let waits = founder.empty_check.is_some() && founder.disk.is_none();
             let agent = if waits {
-                Agent::beside_waiting(1, explorer.instance.kinds[1], &founder)
+                Agent::with_waiting_server(1, explorer.instance.kinds[1], &founder)
             } else {
                 Agent::restarted(1, &founder)
             };
-            let read = agent.founder(&founder);
-            let own = |founder: Founder| Founder {
-                look: founder.look.map(|look| super::founder::Progress { seen: look.seen & !2, ..look }),
+            let read = agent.to_model_state(&founder);
+            let own = |founder: FounderModelState| FounderModelState {
+                empty_check: founder.empty_check.map(|look| super::founder::ModelEmptyCheckProgress {
+                    confirmed: look.confirmed & !2,
+                    ..look
+                }),
                 ..founder
             };
             assert_eq!(own(read), own(founder));

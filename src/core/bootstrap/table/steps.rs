@@ -1,15 +1,18 @@
 //! Computes the local transitions of one founder by running the production state machine.
 
 use super::{
-    agent::{Agent, Answer},
-    founder::{Disk, Founder, Instance, Kind, Mutant, Process, Progress, Step, Told},
+    agent::{Agent, ModelDecisionKind},
+    founder::{
+        Disk, FounderModelState, Instance, Kind, ModelEmptyCheckProgress, ModelRecipient, Mutant, Process,
+        Step,
+    },
 };
 
 /// The label of an anonymous request by a person or a monitor.
 pub(super) const READ: &str = "is read anonymously";
 
 /// Returns every transition that founder `me` can make without the other founders.
-pub(super) fn steps(me: usize, of: &Founder, instance: &Instance) -> Vec<Step> {
+pub(super) fn steps(me: usize, of: &FounderModelState, instance: &Instance) -> Vec<Step> {
     let mut steps =
         Steps { me, of: *of, kind: instance.kinds[me], mutant: instance.mutant, steps: Vec::new() };
     steps.fail();
@@ -17,11 +20,11 @@ pub(super) fn steps(me: usize, of: &Founder, instance: &Instance) -> Vec<Step> {
         steps.read();
     }
     match of.process {
-        Process::Waits => steps.ask(),
-        Process::Told if steps.kind == Kind::Exec => steps.begin(),
-        Process::Told | Process::Begun => steps.start(),
+        Process::Waiting => steps.request_decision(),
+        Process::Told if steps.kind == Kind::Exec => steps.report_starting(),
+        Process::Told | Process::Starting => steps.start(),
         Process::ToldWithData | Process::ToldToResume => steps.start_with_data(),
-        Process::Up | Process::Leads => steps.attest_data(),
+        Process::Up | Process::Leader => steps.attest_data(),
     }
     steps.steps.retain(|step| step.next != *of);
     steps.steps
@@ -29,34 +32,41 @@ pub(super) fn steps(me: usize, of: &Founder, instance: &Instance) -> Vec<Step> {
 
 struct Steps {
     me: usize,
-    of: Founder,
+    of: FounderModelState,
     kind: Kind,
     mutant: Option<Mutant>,
     steps: Vec<Step>,
 }
 
 impl Steps {
-    fn add(&mut self, next: Founder, label: &'static str) {
-        self.steps.push(Step { next, label, loses: false, is_good: true });
+    fn add(&mut self, next: FounderModelState, label: &'static str) {
+        self.steps.push(Step { next, label, loses_data: false, is_progress: true });
     }
 
-    fn add_failure(&mut self, next: Founder, label: &'static str, loses: bool) {
-        self.steps.push(Step { next, label, loses, is_good: false });
+    fn add_failure(&mut self, next: FounderModelState, label: &'static str, loses: bool) {
+        self.steps.push(Step { next, label, loses_data: loses, is_progress: false });
     }
 
     /// Returns the progress of the check for empty founders after the server stops waiting. It is discarded, except by
     /// the `CachedLook` mutant.
-    fn look_after(&self) -> Option<Progress> {
-        self.of.look.filter(|_| self.mutant == Some(Mutant::CachedLook))
+    fn empty_check_after_wait(&self) -> Option<ModelEmptyCheckProgress> {
+        self.of.empty_check.filter(|_| self.mutant == Some(Mutant::ReusesEmptyCheck))
     }
 
     /// Adds the failure transitions: the process is killed, or the disk is lost.
     fn fail(&mut self) {
         let of = self.of;
         let (killed, label) = if of.process.is_up() {
-            (Founder { process: Process::Waits, ..of }, "server killed")
+            (FounderModelState { process: Process::Waiting, ..of }, "server killed")
         } else {
-            (Founder { process: Process::Waits, look: self.look_after(), ..of }, "killed before it starts")
+            (
+                FounderModelState {
+                    process: Process::Waiting,
+                    empty_check: self.empty_check_after_wait(),
+                    ..of
+                },
+                "killed before it starts",
+            )
         };
         self.add_failure(killed, label, false);
         let label = if of.disk.is_some() { "DISK LOST" } else { "its blank directory is emptied" };
@@ -68,15 +78,17 @@ impl Steps {
     fn read(&mut self) {
         let of = self.of;
         let mut agents = vec![Agent::restarted(self.me, &of)];
-        if of.process == Process::Waits && self.kind != Kind::Unknown {
-            agents.push(Agent::beside_waiting(self.me, self.kind, &of));
+        if of.process == Process::Waiting && self.kind != Kind::Unknown {
+            agents.push(Agent::with_waiting_server(self.me, self.kind, &of));
         }
         for mut agent in agents {
-            let is_told = agent.ask(false) == Answer::Bootstrap;
-            let mut next = agent.founder(&of);
+            let is_told = agent.request_decision(false) == ModelDecisionKind::Bootstrap;
+            let mut next = agent.to_model_state(&of);
             match self.mutant {
-                Some(Mutant::ReadClaims) if next.told == Told::Anonymous => next.told = Told::Anybody,
-                Some(Mutant::ReadReleases) if is_told => next.told = Told::Anonymous,
+                Some(Mutant::ReadClaims) if next.recipient == ModelRecipient::Anonymous => {
+                    next.recipient = ModelRecipient::Anybody
+                }
+                Some(Mutant::ReadReleases) if is_told => next.recipient = ModelRecipient::Anonymous,
                 _ => {}
             }
             self.add_failure(next, READ, false);
@@ -84,24 +96,26 @@ impl Steps {
     }
 
     /// Adds the transitions in which the server or its launcher requests the decision, in the way that its kind does.
-    fn ask(&mut self) {
-        if matches!(self.kind, Kind::AsksFirst | Kind::ReportsLate) && !self.of.is_noted() {
-            self.ask_so(false, false);
+    fn request_decision(&mut self) {
+        if matches!(self.kind, Kind::AsksFirst | Kind::ReportsLate) && !self.of.has_start_history() {
+            self.request_decision_with(false, false);
         }
         let attests = self.kind != Kind::Unknown;
-        self.ask_so(attests, attests);
+        self.request_decision_with(attests, attests);
     }
 
-    fn ask_so(&mut self, attests: bool, names: bool) {
+    fn request_decision_with(&mut self, attests: bool, names: bool) {
         let has_data = self.of.disk.is_some();
         let mut asked = self.of;
         // The mutant lets an earlier successful check for empty founders override the fact that the cluster is
         // established.
-        if self.mutant == Some(Mutant::LookDecides) && asked.look == Some(Progress::PASSED) {
+        if self.mutant == Some(Mutant::BootstrapsAfterEstablished)
+            && asked.empty_check == Some(ModelEmptyCheckProgress::PASSED)
+        {
             asked.established = false;
         }
         let mut agent = if attests {
-            Agent::beside_waiting(self.me, self.kind, &asked)
+            Agent::with_waiting_server(self.me, self.kind, &asked)
         } else {
             Agent::restarted(self.me, &asked)
         };
@@ -109,26 +123,30 @@ impl Steps {
             agent.attest(self.kind, has_data);
         }
         let asks = !matches!(self.kind, Kind::Exec | Kind::Heartbeats);
-        let answer = if asks { agent.ask(names) } else { agent.answer() };
+        let answer = if asks { agent.request_decision(names) } else { agent.decision() };
         let process = match (answer, has_data) {
-            (Answer::Wait, _) => Process::Waits,
-            (Answer::Bootstrap, false) => Process::Told,
-            (Answer::Bootstrap, true) => Process::ToldWithData,
+            (ModelDecisionKind::Wait, _) => Process::Waiting,
+            (ModelDecisionKind::Bootstrap, false) => Process::Told,
+            (ModelDecisionKind::Bootstrap, true) => Process::ToldWithData,
             // A server without data cannot resume, so it asks again.
-            (Answer::Resume, false) if !attests => Process::Waits,
-            (Answer::Resume, _) => Process::ToldToResume,
+            (ModelDecisionKind::Resume, false) if !attests => Process::Waiting,
+            (ModelDecisionKind::Resume, _) => Process::ToldToResume,
         };
-        let mut next = self.noted(agent.founder(&Founder { process, ..self.of }));
+        let mut next =
+            self.apply_ignores_data_mutant(agent.to_model_state(&FounderModelState { process, ..self.of }));
         next.established |= self.of.established;
-        if self.mutant == Some(Mutant::CachedLook) {
-            next.look = next.look.max(self.of.look);
+        if self.mutant == Some(Mutant::ReusesEmptyCheck) {
+            next.empty_check = next.empty_check.max(self.of.empty_check);
         }
-        let unnoted = Founder { told: self.of.told, ..next };
-        if self.mutant == Some(Mutant::NotesLate) && answer == Answer::Bootstrap && self.kind != Kind::Exec {
+        let unnoted = FounderModelState { recipient: self.of.recipient, ..next };
+        if self.mutant == Some(Mutant::PersistsDecisionLate)
+            && answer == ModelDecisionKind::Bootstrap
+            && self.kind != Kind::Exec
+        {
             self.add_failure(unnoted, "is told bootstrap, agent killed before it notes it", false);
         }
         match self.mutant {
-            Some(Mutant::StaysAnonymous) if self.of.told == Told::Anonymous => next = unnoted,
+            Some(Mutant::StaysAnonymous) if self.of.recipient == ModelRecipient::Anonymous => next = unnoted,
             Some(Mutant::IgnoresHeartbeat) if !asks => next = unnoted,
             _ => {}
         }
@@ -143,27 +161,30 @@ impl Steps {
     }
 
     /// Returns `next`, but drops a newly recorded start if the `IgnoresData` mutant is active.
-    fn noted(&self, mut next: Founder) -> Founder {
+    fn apply_ignores_data_mutant(&self, mut next: FounderModelState) -> FounderModelState {
         if self.mutant == Some(Mutant::IgnoresData) && self.kind != Kind::Exec {
-            next.begun = self.of.begun;
+            next.started = self.of.started;
         }
         next
     }
 
     /// Adds the transition in which `exec` reports the imminent start. It proceeds only if the decision is still
     /// `bootstrap`.
-    fn begin(&mut self) {
+    fn report_starting(&mut self) {
         let mut begins = self.of;
-        if self.mutant == Some(Mutant::LookDecides) && begins.look == Some(Progress::PASSED) {
+        if self.mutant == Some(Mutant::BootstrapsAfterEstablished)
+            && begins.empty_check == Some(ModelEmptyCheckProgress::PASSED)
+        {
             begins.established = false;
         }
-        let mut agent = Agent::beside_waiting(self.me, self.kind, &begins);
-        let answer = agent.begin(false);
-        let process = if answer == Answer::Bootstrap { Process::Begun } else { Process::Waits };
-        let mut next = agent.founder(&Founder { process, ..self.of });
+        let mut agent = Agent::with_waiting_server(self.me, self.kind, &begins);
+        let answer = agent.report_starting(false);
+        let process =
+            if answer == ModelDecisionKind::Bootstrap { Process::Starting } else { Process::Waiting };
+        let mut next = agent.to_model_state(&FounderModelState { process, ..self.of });
         next.established |= self.of.established;
-        if self.mutant == Some(Mutant::BeginsLate) {
-            next.begun = self.of.begun;
+        if self.mutant == Some(Mutant::PersistsStartLate) {
+            next.started = self.of.started;
         }
         self.add(next, "says begun");
     }
@@ -171,16 +192,22 @@ impl Steps {
     fn start(&mut self) {
         let of = self.of;
         let disk = Some(of.disk.unwrap_or_default());
-        let up = Founder { process: Process::Up, disk, look: self.look_after(), ..of };
+        let up = FounderModelState {
+            process: Process::Up,
+            disk,
+            empty_check: self.empty_check_after_wait(),
+            ..of
+        };
         let started = match (self.kind, self.mutant) {
             (Kind::KeepsIdAttests | Kind::AsksFirst, mutant) if mutant != Some(Mutant::IgnoresData) => {
                 self.attested(&up)
             }
-            (Kind::Exec, Some(Mutant::BeginsLate)) => up,
+            (Kind::Exec, Some(Mutant::PersistsStartLate)) => up,
             _ => up,
         };
         self.add(started, "starts blank");
-        let failed = Founder { process: Process::Waits, look: self.look_after(), ..of };
+        let failed =
+            FounderModelState { process: Process::Waiting, empty_check: self.empty_check_after_wait(), ..of };
         self.add_failure(failed, "its start FAILS, nothing written", false);
     }
 
@@ -188,11 +215,21 @@ impl Steps {
     /// still there.
     fn start_with_data(&mut self) {
         let of = self.of;
-        let up = Founder { process: Process::Up, look: self.look_after(), ..of };
-        let again = Founder { process: Process::Waits, ..of };
-        let told = if of.process == Process::ToldToResume { Answer::Resume } else { Answer::Bootstrap };
-        if of.disk.is_none() && self.mutant == Some(Mutant::StartsBlank) && told == Answer::Bootstrap {
-            self.add(Founder { disk: Some(Disk::default()), ..up }, "starts blank on the answer for data");
+        let up = FounderModelState { process: Process::Up, empty_check: self.empty_check_after_wait(), ..of };
+        let again = FounderModelState { process: Process::Waiting, ..of };
+        let told = if of.process == Process::ToldToResume {
+            ModelDecisionKind::Resume
+        } else {
+            ModelDecisionKind::Bootstrap
+        };
+        if of.disk.is_none()
+            && self.mutant == Some(Mutant::StartsAfterDataLoss)
+            && told == ModelDecisionKind::Bootstrap
+        {
+            self.add(
+                FounderModelState { disk: Some(Disk::default()), ..up },
+                "starts blank on the answer for data",
+            );
             return;
         }
         if self.kind != Kind::Exec {
@@ -205,11 +242,11 @@ impl Steps {
             return;
         }
         let mut agent = Agent::restarted(self.me, &of);
-        if agent.begin(of.disk.is_some()) == told {
+        if agent.report_starting(of.disk.is_some()) == told {
             let disk = Some(of.disk.unwrap_or_default());
-            self.add(agent.founder(&Founder { disk, ..up }), "begins with its data");
+            self.add(agent.to_model_state(&FounderModelState { disk, ..up }), "begins with its data");
         } else {
-            self.add(agent.founder(&again), "is told something else by now, asks again");
+            self.add(agent.to_model_state(&again), "is told something else by now, asks again");
         }
     }
 
@@ -221,43 +258,50 @@ impl Steps {
         }
     }
 
-    fn attested(&self, of: &Founder) -> Founder {
+    fn attested(&self, of: &FounderModelState) -> FounderModelState {
         let mut agent = Agent::restarted(self.me, of);
         agent.attest(self.kind, true);
-        agent.founder(of)
+        agent.to_model_state(of)
     }
 }
 
 /// Returns the founder's state after its server reports that the cluster is established.
-pub(super) fn establish(me: usize, of: &Founder, instance: &Instance) -> Founder {
+pub(super) fn establish(me: usize, of: &FounderModelState, instance: &Instance) -> FounderModelState {
     let mut agent = Agent::restarted(me, of);
     agent.establish();
-    let mut next = agent.founder(of);
+    let mut next = agent.to_model_state(of);
     if instance.mutant == Some(Mutant::IgnoresData) {
-        next.begun = of.begun;
+        next.started = of.started;
     }
     next
 }
 
 /// Returns the founder's state after it learns from a peer that the cluster is established.
-pub(super) fn hear(me: usize, of: &Founder, instance: &Instance) -> Founder {
-    let mut agent = Agent::beside_waiting(me, instance.kinds[me], of);
-    agent.hear((me + 1) % 3);
-    let next = agent.founder(of);
+pub(super) fn learn_established(me: usize, of: &FounderModelState, instance: &Instance) -> FounderModelState {
+    let mut agent = Agent::with_waiting_server(me, instance.kinds[me], of);
+    agent.learn_established((me + 1) % 3);
+    let next = agent.to_model_state(of);
     match instance.mutant {
-        Some(Mutant::CachedLook | Mutant::LookDecides) => Founder { look: of.look, ..next },
+        Some(Mutant::ReusesEmptyCheck | Mutant::BootstrapsAfterEstablished) => {
+            FounderModelState { empty_check: of.empty_check, ..next }
+        }
         _ => next,
     }
 }
 
 /// Returns the founder's state after it sees each server in `others` as empty, in that order.
-pub(super) fn see(me: usize, of: &Founder, others: &[usize], instance: &Instance) -> Founder {
-    let mut agent = Agent::beside_waiting(me, instance.kinds[me], of);
-    others.iter().for_each(|other| agent.see_blank(*other));
-    let next = agent.founder(of);
-    match (instance.mutant, next.look) {
-        (Some(Mutant::OneRound), Some(Progress { rounds: 1.., .. })) => {
-            Founder { look: Some(Progress::PASSED), ..next }
+pub(super) fn confirm_empty(
+    me: usize,
+    of: &FounderModelState,
+    others: &[usize],
+    instance: &Instance,
+) -> FounderModelState {
+    let mut agent = Agent::with_waiting_server(me, instance.kinds[me], of);
+    others.iter().for_each(|other| agent.receive_empty_response(*other));
+    let next = agent.to_model_state(of);
+    match (instance.mutant, next.empty_check) {
+        (Some(Mutant::OneRound), Some(ModelEmptyCheckProgress { rounds: 1.., .. })) => {
+            FounderModelState { empty_check: Some(ModelEmptyCheckProgress::PASSED), ..next }
         }
         _ => next,
     }

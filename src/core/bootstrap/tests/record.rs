@@ -4,7 +4,7 @@
 use super::*;
 
 #[test]
-fn nothing_leaves_before_the_record_is_written() {
+fn messages_and_decision_are_held_until_record_is_saved() {
     let mut host = Host::new(config(3));
     let prepare = prepare(5, 3);
     let message = Message { cluster_name: name(), body: Body::Prepare(prepare) };
@@ -12,9 +12,9 @@ fn nothing_leaves_before_the_record_is_written() {
     assert_eq!(host.machine.poll_message(), None);
     let first = host.machine.poll_save().unwrap();
     assert!(host.machine.poll_save().is_none());
-    let number = host.machine.pace.number_question(id(1));
-    let Body::Known(knowledge) = founded(&founding(0..3, 5)) else { panic!() };
-    let body = Body::Answer(Box::new(Answer { number, knowledge: *knowledge }));
+    let number = host.machine.timers.state_request_nonce(id(1));
+    let Body::Known(state) = config_push(&initial_config_of(0..3, 5)) else { panic!() };
+    let body = Body::Answer(Box::new(ReplicatedStateResponse { number, knowledge: *state }));
     host.machine.handle_message(id(1), &Message { cluster_name: name(), body }, host.now);
     host.machine.saved(first, host.now);
     assert!(matches!(host.machine.poll_message().unwrap().message.body, Body::Promise(_)));
@@ -27,33 +27,38 @@ fn nothing_leaves_before_the_record_is_written() {
 /// A copy of the state may have cast other votes, so the node must not vote even after the copy is gone. The flag is
 /// persisted.
 #[test]
-fn a_doubted_record_votes_no_more_and_a_founding_ends_that() {
+fn untrusted_record_blocks_voting_until_config_is_chosen() {
     let mut host = Host::new(config(3));
     assert!(host.disk.afresh(key(9)).is_some(), "nobody misses it");
-    host.hear(1, Body::Prepare(prepare(1, 3)));
+    host.receive(1, Body::Prepare(prepare(1, 3)));
     assert_eq!(host.disk.afresh(key(9)), None, "it has voted");
-    for (doubt, code) in [
-        (Doubt::RolledBack, "record_rolled_back"),
-        (Doubt::Copied, "key_was_copied"),
-        (Doubt::RolledBack, "key_was_copied"),
+    for (distrust, code) in [
+        (UntrustedRecord::RolledBack, "record_rolled_back"),
+        (UntrustedRecord::Copied, "key_was_copied"),
+        (UntrustedRecord::RolledBack, "key_was_copied"),
     ] {
-        host.machine.doubt(doubt, host.now);
+        host.machine.doubt(distrust, host.now);
         host.drain();
         assert!(host.reasons().contains(&code), "{:?}", host.reasons());
     }
     let mut host = Host::restarted(config(3), host.disk);
-    host.see(sightings(2));
+    host.set_peer_view(view_with_peers(2));
     assert!(accepts(&host.wait(60 * SECOND)).is_empty());
-    let said = host.hear(1, Body::Prepare(prepare(9, 3)));
+    let said = host.receive(1, Body::Prepare(prepare(9, 3)));
     assert!(matches!(&said[0].1, Body::Nack(Nack { refusal: Refusal::Fault, .. })), "{said:?}");
     assert_eq!(
-        host.machine.override_founders(&[id(0), id(1)].into(), DataLoss::Allowed, nobody(), host.now),
+        host.machine.override_founders(
+            &[id(0), id(1)].into(),
+            DataLoss::Allowed,
+            anonymous_author(),
+            host.now
+        ),
         Err(OverrideRefused::Doubted)
     );
-    host.hear(1, founded(&founding(0..3, 1)));
+    host.receive(1, config_push(&initial_config_of(0..3, 1)));
     assert_eq!(host.decision(), "bootstrap", "all votes are settled");
-    let mut host = Host::knowing(config(3), &founding(0..3, 1));
-    host.machine.doubt(Doubt::Copied, host.now);
+    let mut host = Host::with_initial_config(config(3), &initial_config_of(0..3, 1));
+    host.machine.doubt(UntrustedRecord::Copied, host.now);
     host.drain();
     assert_eq!(
         (host.disk.doubt, host.disk.afresh(key(9))),
@@ -64,32 +69,32 @@ fn a_doubted_record_votes_no_more_and_a_founding_ends_that() {
 
 /// A reset must not retire a node id that another process is still using.
 #[test]
-fn a_reset_retires_no_id_that_another_process_has() {
+fn reset_does_not_retire_id_used_by_another_process() {
     let mut host = Host::new(config(3));
     for (duplicate, retired) in [(Some(([127, 0, 0, 1], 7946).into()), 0), (None, 1)] {
-        host.see(Sightings { duplicate, ..sightings(2) });
-        let next = host.machine.reset(key(9), DataLoss::Refused, nobody()).unwrap();
+        host.set_peer_view(PeerView { duplicate, ..view_with_peers(2) });
+        let next = host.machine.reset(key(9), DataLoss::Refused, anonymous_author()).unwrap();
         assert_eq!(next.knowledge.retired.len(), retired);
     }
 }
 
 #[test]
-fn a_fault_stops_votes_writes_and_foundings() {
+fn fault_stops_voting_saving_and_bootstrap() {
     let mut host = Host::new(config(3));
     host.machine.handle_fault(Reason::Fault { why: "checksum".to_owned() }, host.now);
     let prepare = prepare(5, 3);
-    let said = host.hear(1, Body::Prepare(prepare));
+    let said = host.receive(1, Body::Prepare(prepare));
     assert!(matches!(&said[0].1, Body::Nack(Nack { refusal: Refusal::Fault, .. })));
-    host.hear(1, founded(&founding(0..3, 1)));
-    assert_eq!(host.disk, FoundingRecord::blank(key(0)));
+    host.receive(1, config_push(&initial_config_of(0..3, 1)));
+    assert_eq!(host.disk, BootstrapRecord::blank(key(0)));
     assert!(host.reasons().contains(&"fault"));
-    let mut host = Host::knowing(config(3), &founding(0..3, 1));
+    let mut host = Host::with_initial_config(config(3), &initial_config_of(0..3, 1));
     host.machine.handle_fault(Reason::Fault { why: "disk full".to_owned() }, host.now);
     assert_eq!(host.reasons(), ["fault"], "a note could not be written");
 }
 
 #[test]
-fn what_the_disk_refuses_is_neither_said_nor_lost_and_is_said_once_it_is_written() {
+fn failed_save_holds_messages_and_changes_until_retry_succeeds() {
     let mut host = Host::new(config(3));
     let prepare = |round| prepare(round, 3);
     let message = |round| Message { cluster_name: name(), body: Body::Prepare(prepare(round)) };
@@ -100,8 +105,8 @@ fn what_the_disk_refuses_is_neither_said_nor_lost_and_is_said_once_it_is_written
     assert_eq!(host.machine.poll_message(), None, "a promise that is not on disk");
     // While the write is failing, a later ballot is not promised, and the server's report is kept only in memory.
     host.machine.handle_message(id(1), &message(6), host.now);
-    let cluster = founding(0..3, 1);
-    let told = Message { cluster_name: name(), body: founded(&cluster) };
+    let cluster = initial_config_of(0..3, 1);
+    let told = Message { cluster_name: name(), body: config_push(&cluster) };
     host.machine.handle_message(id(1), &told, host.now);
     host.machine
         .established(&EstablishedReport { adopt: true, ..report(cluster.id(), 1, &[]) }, host.now)
@@ -123,7 +128,7 @@ fn what_the_disk_refuses_is_neither_said_nor_lost_and_is_said_once_it_is_written
 }
 
 #[test]
-fn a_record_that_does_not_read_is_not_mended_by_a_disk_that_writes() {
+fn successful_save_does_not_clear_unreadable_record_fault() {
     let mut host = Host::new(config(3));
     let prepare = prepare(5, 3);
     let message = Message { cluster_name: name(), body: Body::Prepare(prepare) };
@@ -136,7 +141,7 @@ fn a_record_that_does_not_read_is_not_mended_by_a_disk_that_writes() {
 }
 
 #[test]
-fn a_disk_that_refuses_for_days_does_not_fill_the_memory() {
+fn held_messages_are_bounded_during_long_disk_failure() {
     let mut host = Host::new(config(3));
     let ask = |round| Message { cluster_name: name(), body: Body::Prepare(prepare(round, 3)) };
     host.machine.handle_message(id(1), &ask(1), host.now);
@@ -148,51 +153,54 @@ fn a_disk_that_refuses_for_days_does_not_fill_the_memory() {
 }
 
 #[test]
-fn a_copied_id_is_a_conflict_without_votes() {
+fn duplicate_id_is_conflict_and_blocks_voting() {
     let mut host = Host::new(config(3));
     let addr = "10.0.0.9:7946".parse().unwrap();
-    host.see(Sightings { duplicate: Some(addr), ..sightings(2) });
+    host.set_peer_view(PeerView { duplicate: Some(addr), ..view_with_peers(2) });
     let Decision::Conflict(conflict) = host.machine.decision() else { panic!() };
     assert_eq!(conflict.reasons, [Reason::DuplicateId { addr }]);
     let prepare = prepare(5, 3);
-    let said = host.hear(1, Body::Prepare(prepare));
+    let said = host.receive(1, Body::Prepare(prepare));
     assert!(matches!(&said[0].1, Body::Nack(Nack { refusal: Refusal::Fault, .. })));
 }
 
 #[test]
-fn a_message_survives_the_wire_and_a_record_the_disk() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
-    host.machine.server_begins(blank_server("first"), host.now);
-    host.hear(1, reported(1, 1, group(cluster.id(), 4, [0, 1])));
-    host.hear(4, founded(&founding(3..6, 2)));
-    host.machine.resolve(cluster.id(), nobody(), host.now).unwrap();
+fn messages_and_record_round_trip() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
+    host.machine.server_begins(empty_server("first"), host.now);
+    host.receive(1, group_report_push(1, 1, group(cluster.id(), 4, [0, 1])));
+    host.receive(4, config_push(&initial_config_of(3..6, 2)));
+    host.machine.resolve(cluster.id(), anonymous_author(), host.now).unwrap();
     host.drain();
     let json = serde_json::to_string(&host.disk).unwrap();
-    let read = serde_json::from_str::<FoundingRecord>(&json).unwrap();
-    assert_eq!(FoundingRecord { words: host.disk.words, ..read }, host.disk);
+    let read = serde_json::from_str::<BootstrapRecord>(&json).unwrap();
+    assert_eq!(BootstrapRecord { words: host.disk.words, ..read }, host.disk);
     let newer = json.replacen('{', r#"{"vote_of_the_future":1,"#, 1);
     assert!(
-        serde_json::from_str::<FoundingRecord>(&newer).is_err(),
+        serde_json::from_str::<BootstrapRecord>(&newer).is_err(),
         "an unknown field is not to be forgotten"
     );
     let named: BTreeSet<NodeId> = (0..3).map(id).collect();
     let ballot = Ballot { round: 5, node: id(1) };
-    let founding = founding(0..3, 1);
+    let initial_config = initial_config_of(0..3, 1);
     let bodies = [
-        Body::Prepare(Prepare { terms: Terms::Named(named.try_into().unwrap()), ..prepare(5, 3) }),
-        promise(1, ballot, Some((ballot, &founding))),
+        Body::Prepare(Prepare {
+            terms: FounderExpectation::Named(named.try_into().unwrap()),
+            ..prepare(5, 3)
+        }),
+        promise(1, ballot, Some((ballot, &initial_config))),
         Body::Accept(Box::new(Accept {
             ballot,
-            terms: Terms::Count(3.try_into().unwrap()),
-            founding: founding.clone(),
-            counted: counted(3),
+            terms: FounderExpectation::Count(3.try_into().unwrap()),
+            founding: initial_config.clone(),
+            counted: electorate_of(3),
         })),
-        accepted(1, ballot, &founding),
-        Body::Nack(Nack { ballot, promised: None, refusal: Refusal::Fault, counted: Some(counted(2)) }),
-        known(&host),
+        accepted(1, ballot, &initial_config),
+        Body::Nack(Nack { ballot, promised: None, refusal: Refusal::Fault, counted: Some(electorate_of(2)) }),
+        full_state_push(&host),
         Body::Ask(7),
-        Body::Answer(Box::new(Answer { number: 7, knowledge: host.disk.knowledge.clone() })),
+        Body::Answer(Box::new(ReplicatedStateResponse { number: 7, knowledge: host.disk.knowledge.clone() })),
     ];
     for body in bodies {
         let message = Message { cluster_name: name(), body };
@@ -202,19 +210,19 @@ fn a_message_survives_the_wire_and_a_record_the_disk() {
 }
 
 #[test]
-fn nothing_is_heard_under_another_name_and_nothing_learnt_while_the_record_does_not_serve() {
+fn ignores_other_cluster_names_and_state_received_during_fault() {
     let mut host = Host::new(config(3));
     let other = Message { cluster_name: "other".parse().unwrap(), body: Body::Prepare(prepare(1, 3)) };
     host.machine.handle_message(id(1), &other, host.now);
     assert_eq!(host.drain(), []);
     host.machine.handle_fault(Reason::OldRecord, host.now);
-    let known = Message { cluster_name: name(), body: founded(&founding(0..3, 1)) };
+    let known = Message { cluster_name: name(), body: config_push(&initial_config_of(0..3, 1)) };
     host.machine.handle_message(id(1), &known, host.now);
     assert_eq!(host.drain(), []);
 }
 
 #[test]
-fn a_node_without_votes_may_start_afresh_unless_its_server_holds_data() {
+fn node_without_votes_may_take_new_id_unless_server_has_data() {
     let mut host = Host::new(config(3));
     assert!(host.machine.afresh(key(9)).is_some());
     host.machine.server_attests(server_with_data("a"), host.now);
@@ -222,35 +230,37 @@ fn a_node_without_votes_may_start_afresh_unless_its_server_holds_data() {
 }
 
 #[test]
-fn a_copied_id_goes_before_every_other_reason() {
-    let (own, other) = (founding(0..3, 1), founding(3..6, 2));
+fn duplicate_id_takes_precedence_over_other_reasons() {
+    let (own, other) = (initial_config_of(0..3, 1), initial_config_of(3..6, 2));
     let duplicate = Some("10.0.0.9:7946".parse().unwrap());
-    let mut host = Host::knowing(config(3), &own);
+    let mut host = Host::with_initial_config(config(3), &own);
     host.machine.server_asks(None, host.now);
     host.drain();
-    host.hear(4, founded(&other));
-    host.see(Sightings { duplicate, ..sightings(2) });
+    host.receive(4, config_push(&other));
+    host.set_peer_view(PeerView { duplicate, ..view_with_peers(2) });
     let Decision::Conflict(conflict) = host.machine.decision() else { panic!() };
     assert_eq!(conflict.clusters, [own.id()], "which cluster is meant is not in question");
 
     let mut host = Host::new(config(3));
-    host.see(sightings(4));
-    host.machine.override_founders(&[id(0), id(4)].into(), DataLoss::Refused, nobody(), host.now).unwrap();
+    host.set_peer_view(view_with_peers(4));
+    host.machine
+        .override_founders(&[id(0), id(4)].into(), DataLoss::Refused, anonymous_author(), host.now)
+        .unwrap();
     host.drain();
     let Decision::Wait { reasons } = host.machine.decision().clone() else { panic!() };
     let [Reason::OverridePending { others, missing, .. }] = &reasons[..] else { panic!("{reasons:?}") };
     assert_eq!((&others.0[..], missing.0.len()), (&[id(0)][..], 1));
-    host.hear(4, founded(&own));
-    host.hear(4, founded(&other));
+    host.receive(4, config_push(&own));
+    host.receive(4, config_push(&other));
     assert_eq!(host.reasons(), ["override_pending"], "what others found meanwhile does not end it");
-    host.see(Sightings { duplicate, ..sightings(4) });
+    host.set_peer_view(PeerView { duplicate, ..view_with_peers(4) });
     assert_eq!(host.decision(), "conflict");
 }
 
 #[test]
-fn a_report_that_keeps_no_bound_is_none() {
+fn report_exceeding_any_limit_is_invalid() {
     let report = |change: fn(&mut Report)| {
-        let holds = Holding {
+        let holds = ServerDataClaim {
             server_id: "a".to_owned().try_into().unwrap(),
             cluster_id: [1; 16].into(),
             starts: Some(1),
@@ -262,21 +272,21 @@ fn a_report_that_keeps_no_bound_is_none() {
             ..Report::default()
         };
         change(&mut report);
-        report.is_sound()
+        report.is_within_limits()
     };
     fn of(report: &mut Report) -> &mut GroupReport {
         report.group.as_mut().unwrap()
     }
-    let most = |report: &mut Report| {
+    let max = |report: &mut Report| {
         report.number = (1 << 48) - 1;
         of(report).voters = (0..64).map(|_| Voter::founder(1, &founder(1))).collect();
         of(report).generation.number = (1 << 48) - 1;
         of(report).index = ListIndex { is_given: false, value: (1 << 48) - 1 };
         report.holds.as_mut().unwrap().starts = Some((1 << 48) - 1);
-        report.consents = (0..16).map(|number| ([number; 16].into(), Consent::Begun)).collect();
+        report.consents = (0..16).map(|number| ([number; 16].into(), OverrideReply::Begun)).collect();
     };
     assert!(
-        report(most) && report(|report| of(report).index.value = u64::MAX),
+        report(max) && report(|report| of(report).index.value = u64::MAX),
         "a server numbers as it likes"
     );
     let wrong: [fn(&mut Report); 6] = [
@@ -285,13 +295,15 @@ fn a_report_that_keeps_no_bound_is_none() {
         |report| of(report).generation.number = 1 << 48,
         |report| of(report).index = ListIndex { is_given: false, value: 1 << 48 },
         |report| report.holds.as_mut().unwrap().starts = Some(1 << 48),
-        |report| report.consents = (0..17).map(|number| ([number; 16].into(), Consent::Begun)).collect(),
+        |report| {
+            report.consents = (0..17).map(|number| ([number; 16].into(), OverrideReply::Begun)).collect()
+        },
     ];
     assert!(wrong.into_iter().all(|wrong| !report(wrong)));
 }
 
 #[test]
-fn ids_names_and_lists_keep_their_bounds() {
+fn ids_and_founder_lists_are_validated_and_displayed() {
     let server_id = |text: &str| ServerId::try_from(text.to_owned());
     assert_eq!(String::from(server_id("a").unwrap()), "a");
     assert!(server_id(&"a".repeat(128)).is_ok() && server_id(&"a".repeat(129)).is_err());
@@ -299,15 +311,15 @@ fn ids_names_and_lists_keep_their_bounds() {
     let named = |founders: usize| NamedFounders::try_from((0..founders).map(id).collect::<BTreeSet<_>>());
     assert!(named(0).is_err());
     let five = named(5).unwrap();
-    assert_eq!((BTreeSet::from(five.clone()).len(), Terms::Named(five).quorum()), (5, 3));
+    assert_eq!((BTreeSet::from(five.clone()).len(), FounderExpectation::Named(five).quorum()), (5, 3));
     assert_eq!(
-        Said::GoneId(id(1)).to_string(),
+        DirectiveAction::GoneId(id(1)).to_string(),
         format!("{} is permanently gone and is no longer counted", id(1))
     );
-    assert_eq!(Gone::Addr(founder(1).addr).to_string(), "10.0.0.2:7946");
-    assert_eq!(Consent::Accepted.to_string(), "has accepted");
-    assert!(Counted::default().is_empty() && !counted(1).is_empty());
-    assert_eq!(nobody().to_string(), "somebody");
+    assert_eq!(GoneTarget::Addr(founder(1).addr).to_string(), "10.0.0.2:7946");
+    assert_eq!(OverrideReply::Accepted.to_string(), "has accepted");
+    assert!(Electorate::default().is_empty() && !electorate_of(1).is_empty());
+    assert_eq!(anonymous_author().to_string(), "somebody");
     let id: ClusterId = [7; 16].into();
     assert_eq!((id.as_bytes(), id.to_string().len()), (&[7; 16], 36));
 }

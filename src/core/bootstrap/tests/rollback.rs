@@ -8,15 +8,15 @@ fn launched(starts: u64) -> ServerReport {
 
 /// Returns a voter of an established cluster of three, whose server was last started with counter 5.
 fn voter() -> (Host, ClusterId) {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
     host.machine.server_begins(launched(5), host.now);
     host.machine.established(&report(cluster.id(), 1, &[]), host.now).unwrap();
     host.drain();
     (host, cluster.id())
 }
 
-fn rebooted(disk: &FoundingRecord) -> Host {
+fn rebooted(disk: &BootstrapRecord) -> Host {
     let mut host = Host::restarted(config(3), disk.clone());
     host.machine.server_attests(launched(5), host.now);
     host.drain();
@@ -24,31 +24,36 @@ fn rebooted(disk: &FoundingRecord) -> Host {
 }
 
 #[test]
-fn the_guard_names_the_missing_voters_and_keeps_asking_them_at_any_address() {
+fn guard_names_missing_voters_and_retries_them_at_any_address() {
     let mut host = rebooted(&voter().0.disk);
     let message = host.machine.decision().reasons()[0].to_string();
     assert!(message.contains("1 more of these voters' agents answer (b, c)"), "{message}");
-    let mut seen = sightings(1);
+    let mut seen = view_with_peers(1);
     let peer = seen.nodes.get_mut(&id(1)).unwrap();
     (peer.knowledge, peer.founder) = (host.machine.knowledge(), Founder { id: id(1), ..founder(8) });
-    host.see(seen);
+    host.set_peer_view(seen);
     let said = host.wait(SECOND);
     let [(to, Body::Ask(number))] = said[..] else { panic!("{said:?}") };
     assert_eq!((to, host.decision()), (id(1), "wait"));
-    host.hear(1, Body::Answer(Box::new(Answer { number, knowledge: Knowledge::default() })));
+    host.receive(
+        1,
+        Body::Answer(Box::new(ReplicatedStateResponse { number, knowledge: ReplicatedState::default() })),
+    );
     assert_eq!(host.wait(SECOND), []);
-    host.see(sightings(2));
+    host.set_peer_view(view_with_peers(2));
     assert_eq!(host.decision(), "resume", "an open guard stays open");
 }
 
 #[test]
-fn a_running_server_or_an_operator_opens_the_guard() {
+fn running_server_or_operator_command_opens_guard() {
     let (before, cluster) = voter();
     let ways: [fn(&mut Host, ClusterId); 3] = [
         |host, cluster| host.machine.established(&report(cluster, 1, &[]), host.now).unwrap(),
         |host, cluster| host.machine.recover(cluster, host.now).unwrap(),
         |host, _| {
-            (1..3).for_each(|peer| _ = host.machine.forget(id(peer), None, nobody(), host.now).unwrap())
+            (1..3).for_each(|peer| {
+                _ = host.machine.forget(id(peer), None, anonymous_author(), host.now).unwrap()
+            })
         },
     ];
     for open in ways {
@@ -61,7 +66,7 @@ fn a_running_server_or_an_operator_opens_the_guard() {
 }
 
 #[test]
-fn peers_keep_the_counter_when_a_driver_reports_without_it() {
+fn peers_keep_progress_counter_when_driver_report_omits_it() {
     for driver_id in ["s", "redis:/a"] {
         let (mut host, _) = voter();
         let snapshot = host.disk.clone();
@@ -69,7 +74,7 @@ fn peers_keep_the_counter_when_a_driver_reports_without_it() {
         host.machine.server_attests(server_with_data(driver_id), host.now);
         host.drain();
         let mut reverted = Host::restarted(config(3), snapshot);
-        reverted.hear(1, known(&host));
+        reverted.receive(1, full_state_push(&host));
         assert_eq!(reverted.reasons(), ["not_admitted"], "the server has not reported yet");
         for (starts, reasons) in [(5, &["server_state_old"][..]), (6, &[])] {
             reverted.machine.server_attests(launched(starts), reverted.now);

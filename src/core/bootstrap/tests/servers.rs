@@ -4,28 +4,28 @@ use super::*;
 
 /// The server's report about its data: one dimension of the decision table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Says {
+enum ServerReportCase {
     Nothing,
     /// No data, with the server id that was told to bootstrap.
-    Blank,
+    Empty,
     /// No data, with a different server id.
-    BlankOther,
+    EmptyWithOtherId,
     Data,
 }
 
 /// The agent's record of earlier decisions and starts: one dimension of the decision table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Noted {
+enum StartHistoryCase {
     Nothing,
-    ToldIt,
-    ToldAnybody,
-    Begun,
+    ToldThisServer,
+    ToldSeveralServers,
+    Started,
 }
 
 #[test]
-fn an_established_member_resumes_and_others_join() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
+fn voter_of_established_cluster_resumes_and_others_join() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
     assert_eq!(host.decision(), "bootstrap");
     host.machine.established(&report(cluster.id(), 0, &[]), host.now).unwrap();
     assert_eq!(host.decision(), "bootstrap", "not before it is on disk");
@@ -35,7 +35,7 @@ fn an_established_member_resumes_and_others_join() {
     host.machine.established(&report(cluster.id(), 7, &voters), host.now).unwrap();
     host.drain();
     assert_eq!(host.decision(), "join", "it was taken out of the voters");
-    host.hear(2, reported(2, 1, group(cluster.id(), 6, [0])));
+    host.receive(2, group_report_push(2, 1, group(cluster.id(), 6, [0])));
     assert_eq!(host.decision(), "join", "an older list changes nothing");
     let endpoint = VoterRef::Endpoint("raft".parse().unwrap(), "10.0.0.1:5001".to_owned());
     host.machine.established(&report(cluster.id(), 8, &[endpoint]), host.now).unwrap();
@@ -45,114 +45,114 @@ fn an_established_member_resumes_and_others_join() {
         host.machine.established(&report(cluster.id(), 9, &[VoterRef::Ordinal(4)]), host.now),
         Err(ReportRefused::NoSuchOrdinal(4))
     );
-    assert_eq!(Host::knowing(config(3), &founding(1..4, 1)).decision(), "join");
+    assert_eq!(Host::with_initial_config(config(3), &initial_config_of(1..4, 1)).decision(), "join");
 }
 
 #[test]
-fn a_blank_server_initialises_if_it_alone_was_told_and_has_not_begun() {
-    let cluster = founding(0..3, 1);
+fn empty_server_bootstraps_only_if_sole_recipient_and_never_started() {
+    let cluster = initial_config_of(0..3, 1);
     for established in [false, true] {
-        let mut host = Host::knowing(config(3), &cluster);
+        let mut host = Host::with_initial_config(config(3), &cluster);
         if established {
-            host.hear(1, reported(1, 1, group(cluster.id(), 1, [0, 1, 2])));
+            host.receive(1, group_report_push(1, 1, group(cluster.id(), 1, [0, 1, 2])));
             assert_eq!(host.decision(), "resume", "nobody has said whether there is data");
         }
-        host.machine.server_attests(blank_server("first"), host.now);
+        host.machine.server_attests(empty_server("first"), host.now);
         assert_eq!(host.decision(), "bootstrap", "established: {established}");
         host.machine.server_asks(None, host.now);
         host.drain();
         assert_eq!(
             host.disk.notes.as_ref().unwrap().told,
-            Told::Server("first".to_owned().try_into().unwrap())
+            BootstrapRecipient::Server("first".to_owned().try_into().unwrap())
         );
         assert_eq!(host.decision(), "bootstrap", "it asks again");
-        host.machine.server_attests(blank_server("second"), host.now);
+        host.machine.server_attests(empty_server("second"), host.now);
         assert_eq!(host.reasons(), ["server_state_lost"]);
-        host.machine.server_attests(blank_server("first"), host.now);
+        host.machine.server_attests(empty_server("first"), host.now);
         assert_eq!(host.decision(), "bootstrap");
         host.machine.server_attests(server_with_data("first"), host.now);
         host.drain();
         assert_eq!(host.decision(), if established { "resume" } else { "bootstrap" });
-        host.machine.server_attests(blank_server("first"), host.now);
+        host.machine.server_attests(empty_server("first"), host.now);
         host.drain();
         assert_eq!(host.reasons(), ["server_state_lost"], "it has had data");
     }
 }
 
 #[test]
-fn a_server_that_begins_is_blank_never_again() {
-    let mut host = Host::knowing(config(3), &founding(0..3, 1));
-    let decision = host.machine.server_begins(blank_server("first"), host.now);
+fn started_server_found_empty_is_treated_as_data_loss() {
+    let mut host = Host::with_initial_config(config(3), &initial_config_of(0..3, 1));
+    let decision = host.machine.server_begins(empty_server("first"), host.now);
     assert!(matches!(decision, Decision::Bootstrap(_)));
     host.drain();
     let mut host = Host::restarted(config(3), host.disk.clone());
-    host.machine.server_attests(blank_server("first"), host.now);
+    host.machine.server_attests(empty_server("first"), host.now);
     assert_eq!(host.reasons(), ["server_state_lost"]);
-    let decision = host.machine.server_begins(blank_server("first"), host.now);
+    let decision = host.machine.server_begins(empty_server("first"), host.now);
     assert!(matches!(decision, Decision::Wait { .. }));
 }
 
 /// A delayed response that a founder is empty is ignored if it answers a request from before a restart or from an
 /// earlier wait.
 #[test]
-fn a_late_answer_to_a_look_of_an_earlier_life_is_none() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
-    host.machine.server_begins(blank_server("first"), host.now);
+fn ignores_empty_data_response_from_before_restart() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
+    host.machine.server_begins(empty_server("first"), host.now);
     host.drain();
-    let once = ServerReport { once: true, ..blank_server("first") };
+    let once = ServerReport { once: true, ..empty_server("first") };
     let mut late = Vec::new();
     let mut host = Host::restarted(config(3), host.disk);
-    host.pass_guard();
+    host.pass_rollback_guard();
     host.machine.server_attests(once.clone(), host.now);
     for _ in 0..2 {
         for (to, body) in host.wait(SECOND / 2) {
-            if let Body::Look(looked) = body {
-                let blank = Body::Blank(Looked { holds: false, ..looked });
+            if let Body::Look(probe) = body {
+                let blank = Body::Blank(EmptyDataProbe { holds: false, ..probe });
                 late.push((usize::from(to == id(2)) + 1, blank));
             }
         }
         for (from, blank) in late.clone() {
-            host.hear(from, blank);
+            host.receive(from, blank);
         }
     }
     assert_eq!(host.decision(), "bootstrap");
-    let mut host = Host { machine: restarted_otherwise(&host.disk, host.now), ..host };
-    host.pass_guard();
+    let mut host = Host { machine: restarted_with_other_seed(&host.disk, host.now), ..host };
+    host.pass_rollback_guard();
     host.machine.server_attests(once, host.now);
     for (from, blank) in late.clone().into_iter().chain(late) {
-        host.hear(from, blank);
+        host.receive(from, blank);
     }
     assert_eq!(host.reasons(), ["server_state_lost"]);
 }
 
 /// Returns server 0 restarted with a different random seed.
-fn restarted_otherwise(disk: &FoundingRecord, now: Instant) -> Bootstrap {
+fn restarted_with_other_seed(disk: &BootstrapRecord, now: Instant) -> Bootstrap {
     Bootstrap::new(config(3), disk.clone(), now, StdRng::seed_from_u64(8))
 }
 
 /// A successful check that all founders are empty allows exactly one `bootstrap` response, and is then discarded.
 #[test]
-fn a_poller_that_is_blank_again_is_told_by_the_answer_that_ends_its_wait() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
-    host.machine.server_attests(blank_server("first"), host.now);
+fn passed_empty_data_check_allows_exactly_one_bootstrap_response() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
+    host.machine.server_attests(empty_server("first"), host.now);
     host.machine.server_asks(None, host.now);
     host.drain();
-    host.machine.server_attests(blank_server("second"), host.now);
+    host.machine.server_attests(empty_server("second"), host.now);
     assert_eq!(host.reasons(), ["server_state_lost"]);
     let decision = host.machine.server_asks(None, host.now);
     assert!(matches!(decision, Decision::Wait { .. }), "but it is seen to wait, and looks");
     let mut said = host.drain();
     for _ in 0..2 {
         let is_look =
-            |(_, body): &(NodeId, Body)| if let Body::Look(looked) = body { Some(*looked) } else { None };
-        let looked = said.iter().find_map(is_look).unwrap_or_else(|| panic!("no question in {said:?}"));
-        let blank = Body::Blank(Looked { holds: false, ..looked });
-        said = [1, 2].into_iter().flat_map(|other| host.hear(other, blank.clone())).collect();
+            |(_, body): &(NodeId, Body)| if let Body::Look(probe) = body { Some(*probe) } else { None };
+        let probe = said.iter().find_map(is_look).unwrap_or_else(|| panic!("no question in {said:?}"));
+        let blank = Body::Blank(EmptyDataProbe { holds: false, ..probe });
+        said = [1, 2].into_iter().flat_map(|other| host.receive(other, blank.clone())).collect();
         said.extend(host.wait(SECOND / 2));
     }
-    let server_id = blank_server("second").server_id;
+    let server_id = empty_server("second").server_id;
     let decision = host.machine.server_asks(Some(&server_id), host.now);
     host.drain();
     assert!(matches!(decision, Decision::Bootstrap(_)), "{decision:?}");
@@ -160,48 +160,48 @@ fn a_poller_that_is_blank_again_is_told_by_the_answer_that_ends_its_wait() {
 }
 
 #[test]
-fn a_server_of_which_nobody_says_whether_it_holds_data_is_told_so() {
-    let mut host = Host::knowing(config(3), &founding(0..3, 1));
+fn warns_if_server_has_not_reported_its_data() {
+    let mut host = Host::with_initial_config(config(3), &initial_config_of(0..3, 1));
     assert_eq!(host.decision(), "bootstrap");
     assert_eq!(host.machine.remarks(), [Reason::ServerUnknown]);
-    host.machine.server_attests(blank_server("first"), host.now);
+    host.machine.server_attests(empty_server("first"), host.now);
     assert_eq!(host.machine.remarks(), []);
 }
 
 #[test]
-fn a_founder_whose_server_holds_data_goes_on_initialising_until_the_group_exists() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
+fn founder_with_data_keeps_bootstrapping_until_cluster_is_established() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
     host.machine.server_attests(server_with_data("first"), host.now);
     assert_eq!(host.decision(), "bootstrap");
-    host.hear(1, reported(1, 1, group(cluster.id(), 1, [0, 1, 2])));
+    host.receive(1, group_report_push(1, 1, group(cluster.id(), 1, [0, 1, 2])));
     assert_eq!(host.decision(), "resume");
 }
 
 #[test]
-fn a_new_agent_beside_the_data_of_a_voter_is_that_voter() {
-    let cluster = founding(1..4, 1);
-    let mut host = Host::knowing(config(3), &cluster);
-    let holds = Some(Holding {
+fn new_agent_with_data_of_voter_replaces_its_dead_agent() {
+    let cluster = initial_config_of(1..4, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
+    let holds = Some(ServerDataClaim {
         server_id: "s1".to_owned().try_into().unwrap(),
         cluster_id: cluster.id(),
         starts: None,
     });
     let report =
         Report { number: 1, holds, group: Some(group(cluster.id(), 1, [1, 2, 3])), ..Report::default() };
-    host.hear(1, told(1, report));
+    host.receive(1, report_push(1, report));
     let data = ServerReport { cluster_id: Some(cluster.id()), ..server_with_data("s1") };
-    host.see(sightings(3));
+    host.set_peer_view(view_with_peers(3));
     host.machine.server_attests(data.clone(), host.now);
     host.drain();
     assert_eq!(host.reasons(), ["server_id_taken"], "the first agent is alive");
-    let mut seen = sightings(3);
+    let mut seen = view_with_peers(3);
     seen.nodes.get_mut(&id(1)).unwrap().contact = Contact::Remembered;
-    host.see(seen);
+    host.set_peer_view(seen);
     host.machine.server_attests(data, host.now);
     host.drain();
     let Decision::Resume(group) = host.machine.decision() else { panic!("{:?}", host.machine.decision()) };
-    assert_eq!(group.me, Me { founder: true, voter: true, ordinal: Some(1) });
+    assert_eq!(group.me, LocalServerRole { founder: true, voter: true, ordinal: Some(1) });
     assert!(group.voters.iter().any(|voter| voter.id == Some(id(0))), "it is counted once: {group:?}");
     assert_eq!(group.voters.len(), 3);
 }
@@ -209,29 +209,31 @@ fn a_new_agent_beside_the_data_of_a_voter_is_that_voter() {
 /// The founder did not vote for the configuration. Either it was unreachable and its `--bootstrap-expect` has since
 /// changed, or the signers are an attacker's identities.
 #[test]
-fn a_founder_that_has_not_voted_begins_only_on_its_own_terms() {
-    let cluster = founding(0..3, 1);
+fn founder_that_did_not_vote_bootstraps_only_if_settings_match() {
+    let cluster = initial_config_of(0..3, 1);
     let heard = |config| {
         let mut host = Host::new(config);
-        host.hear(1, founded_by(&cluster, [1, 2, 3]));
+        host.receive(1, config_push_signed_by(&cluster, [1, 2, 3]));
         host
     };
     assert_eq!(heard(config(3)).decision(), "bootstrap");
     assert_eq!(
-        Host::knowing(config(5), &cluster).decision(),
+        Host::with_initial_config(config(5), &cluster).decision(),
         "bootstrap",
         "its own signature is in the proof"
     );
-    let terms = Terms::Count(3.try_into().unwrap());
-    let accepted = Some(Accepted { ballot: cluster.ballot(), terms, founding: cluster.clone() });
-    let mut voted = Host::restarted(config(5), FoundingRecord { accepted, ..FoundingRecord::blank(key(0)) });
-    voted.hear(1, founded_by(&cluster, [1, 2, 3]));
+    let expectation = FounderExpectation::Count(3.try_into().unwrap());
+    let accepted =
+        Some(AcceptedProposal { ballot: cluster.ballot(), terms: expectation, founding: cluster.clone() });
+    let mut voted =
+        Host::restarted(config(5), BootstrapRecord { accepted, ..BootstrapRecord::blank(key(0)) });
+    voted.receive(1, config_push_signed_by(&cluster, [1, 2, 3]));
     assert_eq!(voted.decision(), "bootstrap", "it has accepted it, though the others were enough");
     for config in [config(1), config(5), Config { terms: None, ..config(3) }] {
         let mut host = heard(config);
         assert_eq!(host.reasons(), ["expect_mismatch"]);
         assert_eq!(Host::restarted(fixture::config(0), host.disk.clone()).decision(), "bootstrap");
-        host.machine.give_up(cluster.id(), nobody(), host.now).unwrap();
+        host.machine.give_up(cluster.id(), anonymous_author(), host.now).unwrap();
         host.drain();
         assert!(host.machine.cluster().is_none());
     }
@@ -241,44 +243,63 @@ fn a_founder_that_has_not_voted_begins_only_on_its_own_terms() {
 /// whether the server is a voter. An empty server that may have run before is never told to bootstrap here; only the
 /// check that all founders are empty allows that.
 #[test]
-fn each_cell_of_the_table_of_what_a_server_is_told() {
-    let cluster = founding(0..3, 1);
-    for says in [Says::Nothing, Says::Blank, Says::BlankOther, Says::Data] {
-        for noted in [Noted::Nothing, Noted::ToldIt, Noted::ToldAnybody, Noted::Begun] {
+fn decision_table_is_correct_for_every_combination() {
+    let cluster = initial_config_of(0..3, 1);
+    for says in [
+        ServerReportCase::Nothing,
+        ServerReportCase::Empty,
+        ServerReportCase::EmptyWithOtherId,
+        ServerReportCase::Data,
+    ] {
+        for noted in [
+            StartHistoryCase::Nothing,
+            StartHistoryCase::ToldThisServer,
+            StartHistoryCase::ToldSeveralServers,
+            StartHistoryCase::Started,
+        ] {
             for (established, voters) in [(false, [0, 1, 2]), (true, [0, 1, 2]), (true, [1, 2, 3])] {
-                let mut host = Host::knowing(config(3), &cluster);
+                let mut host = Host::with_initial_config(config(3), &cluster);
                 let mut disk = host.disk.clone();
-                let mut notes = Notes::new(cluster.id());
+                let mut history = StartHistory::new(cluster.id());
                 match noted {
-                    Noted::Nothing => {}
-                    Noted::ToldIt => notes.told = Told::Server("it".to_owned().try_into().unwrap()),
-                    Noted::ToldAnybody => notes.told = Told::Anybody,
-                    Noted::Begun => notes.begun = true,
+                    StartHistoryCase::Nothing => {}
+                    StartHistoryCase::ToldThisServer => {
+                        history.told = BootstrapRecipient::Server("it".to_owned().try_into().unwrap())
+                    }
+                    StartHistoryCase::ToldSeveralServers => history.told = BootstrapRecipient::Anybody,
+                    StartHistoryCase::Started => history.begun = true,
                 }
-                disk.notes = Some(notes);
+                disk.notes = Some(history);
                 host = Host::restarted(config(3), disk);
-                host.pass_guard();
+                host.pass_rollback_guard();
                 if established {
-                    host.hear(1, reported(1, 1, group(cluster.id(), 1, voters)));
+                    host.receive(1, group_report_push(1, 1, group(cluster.id(), 1, voters)));
                 }
                 match says {
-                    Says::Nothing => {}
-                    Says::Blank => host.machine.server_attests(blank_server("it"), host.now),
-                    Says::BlankOther => host.machine.server_attests(blank_server("other"), host.now),
-                    Says::Data => host.machine.server_attests(server_with_data("it"), host.now),
+                    ServerReportCase::Nothing => {}
+                    ServerReportCase::Empty => host.machine.server_attests(empty_server("it"), host.now),
+                    ServerReportCase::EmptyWithOtherId => {
+                        host.machine.server_attests(empty_server("other"), host.now)
+                    }
+                    ServerReportCase::Data => host.machine.server_attests(server_with_data("it"), host.now),
                 }
                 host.drain();
                 let is_new = match (says, noted) {
-                    (_, Noted::Nothing) => true,
-                    (Says::Blank, Noted::ToldIt) => true,
-                    (_, Noted::ToldIt | Noted::ToldAnybody | Noted::Begun) => false,
+                    (_, StartHistoryCase::Nothing) => true,
+                    (ServerReportCase::Empty, StartHistoryCase::ToldThisServer) => true,
+                    (
+                        _,
+                        StartHistoryCase::ToldThisServer
+                        | StartHistoryCase::ToldSeveralServers
+                        | StartHistoryCase::Started,
+                    ) => false,
                 };
-                let is_blank = matches!(says, Says::Blank | Says::BlankOther);
+                let is_empty = matches!(says, ServerReportCase::Empty | ServerReportCase::EmptyWithOtherId);
                 let expected = match (voters.contains(&0), established) {
-                    (false, _) if says == Says::Data => "removed_voter",
+                    (false, _) if says == ServerReportCase::Data => "removed_voter",
                     (false, _) => "join",
-                    (true, _) if is_blank && !is_new => "server_state_lost",
-                    (true, true) if is_blank => "bootstrap",
+                    (true, _) if is_empty && !is_new => "server_state_lost",
+                    (true, true) if is_empty => "bootstrap",
                     (true, true) => "resume",
                     (true, false) => "bootstrap",
                 };
@@ -293,50 +314,56 @@ fn each_cell_of_the_table_of_what_a_server_is_told() {
 }
 
 #[test]
-fn each_reason_to_wait_is_named() {
-    let reasons = |config: Config, sightings: Sightings| {
+fn reports_each_reason_to_wait() {
+    let reasons = |config: Config, peer_view: PeerView| {
         let mut host = Host::new(config);
-        host.see(sightings);
+        host.set_peer_view(peer_view);
         host.wait(2 * SECOND);
         host.reasons()
     };
-    assert_eq!(reasons(config(0), sightings(2)), ["expect_not_set"]);
-    assert_eq!(reasons(config(3), sightings(1)), ["too_few_servers"]);
-    assert_eq!(reasons(config(3), sightings(5)), ["too_many_servers"]);
-    assert_eq!(reasons(config(3), Sightings { counted: counted(6), ..sightings(2) }), ["too_many_servers"]);
-    assert_eq!(reasons(config(3), Sightings { seeds: 2, ..sightings(0) }), ["too_few_servers", "alone"]);
-    assert_eq!(reasons(config(3), Sightings { seeds: 0, ..sightings(0) }), ["too_few_servers", "no_seeds"]);
-    assert_eq!(reasons(Config { role: Role::Observer, ..config(3) }, sightings(2)), ["observer"]);
-    let join_only = Config { admission: Admission::JoinOnly, ..config(3) };
-    assert_eq!(reasons(join_only, sightings(2)), ["join_only"]);
-    let mut seen = sightings(3);
+    assert_eq!(reasons(config(0), view_with_peers(2)), ["expect_not_set"]);
+    assert_eq!(reasons(config(3), view_with_peers(1)), ["too_few_servers"]);
+    assert_eq!(reasons(config(3), view_with_peers(5)), ["too_many_servers"]);
+    assert_eq!(
+        reasons(config(3), PeerView { counted: electorate_of(6), ..view_with_peers(2) }),
+        ["too_many_servers"]
+    );
+    assert_eq!(reasons(config(3), PeerView { seeds: 2, ..view_with_peers(0) }), ["too_few_servers", "alone"]);
+    assert_eq!(
+        reasons(config(3), PeerView { seeds: 0, ..view_with_peers(0) }),
+        ["too_few_servers", "no_seeds"]
+    );
+    assert_eq!(reasons(Config { role: Role::Observer, ..config(3) }, view_with_peers(2)), ["observer"]);
+    let join_only = Config { admission: BootstrapPolicy::JoinOnly, ..config(3) };
+    assert_eq!(reasons(join_only, view_with_peers(2)), ["join_only"]);
+    let mut seen = view_with_peers(3);
     seen.nodes.get_mut(&id(3)).unwrap().expect = Some(5);
     assert_eq!(reasons(config(3), seen), ["expect_mismatch"]);
-    let mut seen = sightings(2);
+    let mut seen = view_with_peers(2);
     seen.nodes.get_mut(&id(2)).unwrap().contact = Contact::Reported;
     assert_eq!(reasons(config(3), seen), ["too_few_servers"], "heard of is not heard from");
-    let mut seen = sightings(3);
+    let mut seen = view_with_peers(3);
     seen.nodes.get_mut(&id(2)).unwrap().cluster_id = Some([1; 16].into());
     assert_eq!(reasons(config(3), seen), ["learning"]);
     let named: BTreeSet<NodeId> = [id(1), id(2), id(3)].into();
-    let terms = Terms::Named(named.try_into().unwrap());
-    let seen = sightings_of(3, &terms);
-    assert_eq!(reasons(Config { terms: Some(terms.clone()), ..config(3) }, seen), ["not_named"]);
-    let differ = reasons(Config { terms: Some(terms), ..config(3) }, sightings(3));
+    let expectation = FounderExpectation::Named(named.try_into().unwrap());
+    let seen = view_with_named_founders(3, &expectation);
+    assert_eq!(reasons(Config { terms: Some(expectation.clone()), ..config(3) }, seen), ["not_named"]);
+    let differ = reasons(Config { terms: Some(expectation), ..config(3) }, view_with_peers(3));
     assert_eq!(differ, ["not_named", "too_few_servers", "expect_mismatch"]);
     let mut host = Host::new(config(3));
     host.machine.server_attests(server_with_data("old"), host.now);
-    host.see(sightings(2));
+    host.set_peer_view(view_with_peers(2));
     assert_eq!(host.reasons(), ["server_holds_data"]);
 }
 
 /// A start report is retried if the response was lost or the agent exited before responding. No server was started, so
 /// this is not data loss.
 #[test]
-fn a_start_that_is_said_again_is_the_same_start() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
-    let begins = |number| ServerReport { starts: Some(number), once: true, ..blank_server("s1") };
+fn retried_start_request_is_not_treated_as_data_loss() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
+    let begins = |number| ServerReport { starts: Some(number), once: true, ..empty_server("s1") };
     for established in [false, true] {
         for _attempt in 0..2 {
             let decision = host.machine.server_begins(begins(7), host.now);
@@ -344,7 +371,7 @@ fn a_start_that_is_said_again_is_the_same_start() {
             host.drain();
         }
         host = Host::restarted(config(3), host.disk);
-        host.hear(1, reported(1, 1, group(cluster.id(), 1, 0..3)));
+        host.receive(1, group_report_push(1, 1, group(cluster.id(), 1, 0..3)));
     }
     host.machine.server_attests(begins(7), host.now);
     host.drain();
@@ -354,9 +381,9 @@ fn a_start_that_is_said_again_is_the_same_start() {
 }
 
 #[test]
-fn data_of_an_earlier_start_than_is_known_is_from_a_backup() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
+fn lower_start_counter_is_detected_as_restored_backup() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
     let started = |number| ServerReport { starts: Some(number), once: true, ..server_with_data("s1") };
     host.machine.server_begins(ServerReport { has_state: false, ..started(7) }, host.now);
     host.machine.server_attests(started(7), host.now);
@@ -375,7 +402,7 @@ fn data_of_an_earlier_start_than_is_known_is_from_a_backup() {
     again.machine.server_attests(started(6), again.now);
     again.drain();
     assert_eq!(again.reasons(), ["server_state_old"], "it is on disk");
-    again.pass_guard();
+    again.pass_rollback_guard();
     again.machine.server_attests(ServerReport { starts: None, ..started(0) }, again.now);
     again.drain();
     assert_eq!(again.decision(), "resume", "where nobody counts, nothing follows");
@@ -384,38 +411,38 @@ fn data_of_an_earlier_start_than_is_known_is_from_a_backup() {
     assert_eq!(again.decision(), "resume");
 
     // Both the agent's state and the server's data were restored from a backup, but a peer knows of a later start.
-    let mut restored = Host::knowing(config(3), &cluster);
+    let mut restored = Host::with_initial_config(config(3), &cluster);
     restored.machine.server_attests(started(6), restored.now);
     restored.drain();
-    restored.hear(1, known(&again));
+    restored.receive(1, full_state_push(&again));
     assert_eq!(restored.reasons(), ["server_state_old"]);
 }
 
 #[test]
-fn a_server_is_seen_to_wait_if_it_says_so_for_once_or_asks() {
+fn one_off_empty_report_marks_server_as_waiting_until_timeout() {
     let mut host = Host::new(config(3));
-    host.machine.server_attests(blank_server("a"), host.now);
+    host.machine.server_attests(empty_server("a"), host.now);
     assert!(!host.machine.server_comes(host.now), "its heartbeat says nothing of a start");
-    host.machine.server_attests(ServerReport { once: true, ..blank_server("a") }, host.now);
-    assert!(host.machine.server_comes(host.now + look::SEEN_FOR - Duration::from_millis(1)));
-    assert!(!host.machine.server_comes(host.now + look::SEEN_FOR));
+    host.machine.server_attests(ServerReport { once: true, ..empty_server("a") }, host.now);
+    assert!(host.machine.server_comes(host.now + look::SERVER_WAITING_TTL - Duration::from_millis(1)));
+    assert!(!host.machine.server_comes(host.now + look::SERVER_WAITING_TTL));
     host.machine.server_attests(ServerReport { once: true, ..server_with_data("a") }, host.now);
     assert!(!host.machine.server_comes(host.now));
 }
 
 #[test]
-fn a_founder_that_looks_is_answered_by_what_is_seen_here_and_holds_the_server() {
-    let cluster = founding(0..3, 1);
-    let look = |cluster_id, holds| Body::Look(Looked { cluster_id, number: 7, holds });
+fn responds_to_empty_data_check_and_delays_local_start() {
+    let cluster = initial_config_of(0..3, 1);
+    let look = |cluster_id, holds| Body::Look(EmptyDataProbe { cluster_id, number: 7, holds });
     let waiting = || {
-        let mut host = Host::knowing(config(3), &cluster);
-        host.machine.server_attests(ServerReport { once: true, ..blank_server("a") }, host.now);
+        let mut host = Host::with_initial_config(config(3), &cluster);
+        host.machine.server_attests(ServerReport { once: true, ..empty_server("a") }, host.now);
         host.drain();
         host
     };
-    let is_blank = |said: &[(NodeId, Body)]| match said {
-        [(_, Body::Blank(looked) | Body::NotBlank(looked)), ..] => {
-            assert!(!looked.holds, "this one does not look");
+    let is_empty = |said: &[(NodeId, Body)]| match said {
+        [(_, Body::Blank(probe) | Body::NotBlank(probe)), ..] => {
+            assert!(!probe.holds, "this one does not look");
             matches!(said[0].1, Body::Blank(_))
         }
         _ => panic!("{said:?}"),
@@ -427,82 +454,93 @@ fn a_founder_that_looks_is_answered_by_what_is_seen_here_and_holds_the_server() 
         (1, [9; 16].into(), true, false, "bootstrap"),
     ] {
         let mut host = waiting();
-        assert_eq!(is_blank(&host.hear(from, look(cluster_id, holds))), blank);
+        assert_eq!(is_empty(&host.receive(from, look(cluster_id, holds))), blank);
         assert_eq!(host.decision(), decision);
         let mut host = waiting();
-        host.hear(from, Body::Blank(Looked { cluster_id, number: 7, holds }));
+        host.receive(from, Body::Blank(EmptyDataProbe { cluster_id, number: 7, holds }));
         assert_eq!(host.decision(), decision);
     }
     let mut established = waiting();
-    established.hear(1, reported(1, 1, group(cluster.id(), 1, [0, 1, 2])));
-    assert!(!is_blank(&established.hear(1, look(cluster.id(), true))), "nobody initialises it any more");
+    established.receive(1, group_report_push(1, 1, group(cluster.id(), 1, [0, 1, 2])));
+    assert!(!is_empty(&established.receive(1, look(cluster.id(), true))), "nobody initialises it any more");
 }
 
 #[test]
-fn what_the_server_reports_is_told_to_all_at_once() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
-    host.see(sightings(2));
+fn server_report_is_broadcast_immediately() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
+    host.set_peer_view(view_with_peers(2));
     host.wait(2 * SECOND);
     host.machine.established(&report(cluster.id(), 1, &[]), host.now).unwrap();
-    let told: BTreeSet<NodeId> =
-        host.drain().into_iter().filter(|(_, body)| *body == known(&host)).map(|(to, _)| to).collect();
+    let told: BTreeSet<NodeId> = host
+        .drain()
+        .into_iter()
+        .filter(|(_, body)| *body == full_state_push(&host))
+        .map(|(to, _)| to)
+        .collect();
     assert_eq!(told, [id(1), id(2)].into());
 }
 
 #[test]
-fn a_founder_that_announces_other_addresses_does_not_initialise_as_it_was_founded() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
-    host.machine.server_attests(blank_server("a"), host.now);
+fn founder_with_changed_endpoints_does_not_bootstrap() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
+    host.machine.server_attests(empty_server("a"), host.now);
     host.drain();
     assert_eq!(host.decision(), "bootstrap");
     host.machine.announce([("raft".parse().unwrap(), "10.9.9.9:5001".to_owned())].into(), None);
-    host.see(sightings(2));
+    host.set_peer_view(view_with_peers(2));
     assert_eq!(host.reasons(), ["founder_moved"]);
 }
 
 #[test]
-fn the_agent_beside_the_data_of_a_server_is_its_holder_while_it_lives() {
-    let cluster = founding(0..3, 1);
-    let holds = |server_id: &str, cluster_id| Holding {
+fn server_maps_to_live_agent_that_reports_its_data() {
+    let cluster = initial_config_of(0..3, 1);
+    let holds = |server_id: &str, cluster_id| ServerDataClaim {
         server_id: server_id.to_owned().try_into().unwrap(),
         cluster_id,
         starts: Some(5),
     };
-    let mut host = Host::knowing(config(3), &cluster);
+    let mut host = Host::with_initial_config(config(3), &cluster);
     host.machine.server_asks(None, host.now);
     host.drain();
     for (reporter, holding) in
         [(1, holds("a", cluster.id())), (2, holds("a", cluster.id())), (3, holds("b", [9; 16].into()))]
     {
-        host.hear(reporter, told(reporter, Report { number: 1, holds: Some(holding), ..Report::default() }));
+        host.receive(
+            reporter,
+            report_push(reporter, Report { number: 1, holds: Some(holding), ..Report::default() }),
+        );
     }
-    let mut seen = sightings(3);
+    let mut seen = view_with_peers(3);
     seen.nodes.get_mut(&id(1)).unwrap().contact = Contact::Remembered;
-    for (seen, holder) in [(sightings(3), id(1)), (seen, id(2))] {
-        host.see(seen);
+    for (seen, holder) in [(view_with_peers(3), id(1)), (seen, id(2))] {
+        host.set_peer_view(seen);
         let holders: Vec<_> =
             host.machine.holders().iter().map(|(server, id)| (server.to_string(), *id)).collect();
         assert_eq!(holders, [("a".to_owned(), holder)]);
     }
-    let read = host.disk.reading();
-    let last =
-        |server_id: &str, cluster_id| read.last_start(&server_id.to_owned().try_into().unwrap(), cluster_id);
+    let read = host.disk.authority();
+    let last = |server_id: &str, cluster_id| {
+        read.highest_progress(&server_id.to_owned().try_into().unwrap(), cluster_id)
+    };
     assert_eq!(
         [last("a", cluster.id()), last("b", cluster.id()), last("c", cluster.id())],
         [Some(5), None, None]
     );
-    host.hear(5, Body::Known(Box::new(Knowledge { retired: retired_ids([1, 2]), ..Knowledge::default() })));
+    host.receive(
+        5,
+        Body::Known(Box::new(ReplicatedState { retired: retired_ids([1, 2]), ..ReplicatedState::default() })),
+    );
     assert!(host.machine.holders().is_empty());
 }
 
 #[test]
-fn a_server_has_begun_under_its_own_number() {
-    let cluster = founding(0..3, 1);
+fn start_history_records_member_number() {
+    let cluster = initial_config_of(0..3, 1);
     for (server, number) in [(0, 1), (2, 3)] {
-        let mut host = Host::restarted(fixture::config(server), FoundingRecord::blank(key(server)));
-        host.hear(1, founded(&cluster));
+        let mut host = Host::restarted(fixture::config(server), BootstrapRecord::blank(key(server)));
+        host.receive(1, config_push(&cluster));
         host.machine.server_attests(server_with_data("a"), host.now);
         host.drain();
         assert_eq!(host.disk.notes.as_ref().unwrap().number, Some(number));
@@ -511,11 +549,11 @@ fn a_server_has_begun_under_its_own_number() {
 
 /// Data can reappear after a restore from backup or a late disk mount. It is then reported again, as before.
 #[test]
-fn data_that_is_there_again_is_reported_again() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
+fn reappearing_data_is_reported_again() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
     let data = ServerReport { cluster_id: Some(cluster.id()), starts: Some(5), ..server_with_data("s1") };
-    for (server, holds) in [(data.clone(), true), (blank_server("s2"), false), (data, true)] {
+    for (server, holds) in [(data.clone(), true), (empty_server("s2"), false), (data, true)] {
         host.machine.server_attests(server, host.now);
         host.drain();
         assert_eq!(host.disk.own_report().unwrap().holds.is_some(), holds);
@@ -523,11 +561,11 @@ fn data_that_is_there_again_is_reported_again() {
 }
 
 #[test]
-fn what_a_server_holds_is_not_reported_while_the_record_does_not_serve() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
+fn server_data_is_not_published_during_fault() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
     host.machine.handle_fault(Reason::Fault { why: "disk full".to_owned() }, host.now);
     let data = ServerReport { cluster_id: Some(cluster.id()), ..server_with_data("s1") };
     host.machine.server_attests(data, host.now);
-    assert!(host.machine.agreement.record().own_report().is_none_or(|own| own.holds.is_none()));
+    assert!(host.machine.paxos.record().own_report().is_none_or(|own| own.holds.is_none()));
 }

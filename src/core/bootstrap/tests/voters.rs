@@ -18,9 +18,9 @@ fn numbered(cluster_id: ClusterId, index: u64, voters: &[(usize, u16)]) -> Estab
 }
 
 #[test]
-fn a_voter_has_the_number_that_its_server_lists_and_no_number_is_forgotten() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
+fn voter_gets_reported_ordinal_and_highest_ordinal_is_retained() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
     assert_eq!(host.machine.number_on_disk(), Some(3));
     let four = [(0, 1), (1, 2), (2, 3), (5, 4)];
     host.machine.established(&numbered(cluster.id(), 7, &four), host.now).unwrap();
@@ -46,14 +46,14 @@ fn a_voter_has_the_number_that_its_server_lists_and_no_number_is_forgotten() {
 /// A founder loses its disk, is removed, and is added back directly as a voter. Its new ordinal shows that it is a new
 /// member, for which an empty disk is expected.
 #[test]
-fn a_founder_that_was_admitted_anew_joins_under_its_new_number() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
-    host.machine.server_begins(blank_server("first"), host.now);
+fn readmitted_founder_joins_with_new_ordinal() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
+    host.machine.server_begins(empty_server("first"), host.now);
     host.machine.established(&numbered(cluster.id(), 1, &[(0, 1), (1, 2), (2, 3)]), host.now).unwrap();
     host.drain();
     assert_eq!(host.decision(), "resume");
-    host.machine.server_attests(blank_server("second"), host.now);
+    host.machine.server_attests(empty_server("second"), host.now);
     host.drain();
     assert_eq!(host.reasons(), ["server_state_lost"]);
     let list = |index, voters: &[usize], number| {
@@ -62,22 +62,22 @@ fn a_founder_that_was_admitted_anew_joins_under_its_new_number() {
         group.voters.iter_mut().zip(numbers).for_each(|(voter, number)| voter.ordinal = Some(number));
         group
     };
-    host.hear(1, reported(1, 1, list(2, &[1, 2], 0)));
+    host.receive(1, group_report_push(1, 1, list(2, &[1, 2], 0)));
     assert_eq!(host.decision(), "join");
     assert_eq!(host.machine.decision().group().unwrap().me.ordinal, None, "the old one is given to nobody");
-    host.hear(1, reported(1, 2, list(3, &[0, 1, 2], 4)));
+    host.receive(1, group_report_push(1, 2, list(3, &[0, 1, 2], 4)));
     assert_eq!(host.decision(), "join");
     assert_eq!(host.machine.decision().group().unwrap().me.ordinal, Some(4));
-    host.machine.server_begins(blank_server("second"), host.now);
-    host.machine.server_attests(blank_server("third"), host.now);
+    host.machine.server_begins(empty_server("second"), host.now);
+    host.machine.server_attests(empty_server("third"), host.now);
     host.drain();
     assert_eq!(host.reasons(), ["server_state_lost"], "it has begun as 4");
 }
 
 #[test]
-fn a_list_names_each_voter_once() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
+fn rejects_list_with_duplicate_voter() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
     let twice = [VoterRef::Ordinal(2), VoterRef::Id(id(1))];
     let refused = host.machine.established(&report(cluster.id(), 7, &twice), host.now);
     let [first, second] = twice;
@@ -88,69 +88,69 @@ fn a_list_names_each_voter_once() {
 
 /// A reporter's latest report replaces its earlier ones regardless of index, so a wrong index can be corrected.
 #[test]
-fn a_wrong_index_ends_with_the_next_report_of_the_same_server() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
-    host.hear(1, reported(1, 1, group(cluster.id(), u64::MAX, [1])));
+fn wrong_index_is_corrected_by_next_report_of_same_server() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
+    host.receive(1, group_report_push(1, 1, group(cluster.id(), u64::MAX, [1])));
     assert_eq!(host.machine.cluster().unwrap().voters.len(), 1);
-    host.hear(1, reported(1, 2, group(cluster.id(), 9, [0, 1, 2])));
+    host.receive(1, group_report_push(1, 2, group(cluster.id(), 9, [0, 1, 2])));
     assert_eq!(host.machine.cluster().unwrap().voters.len(), 3);
 }
 
 /// A committed voter list is known to a majority of its voters. An uncommitted one can therefore be refuted without an
 /// operator, even if its reporter is dead.
 #[test]
-fn a_list_that_a_majority_of_its_voters_denies_is_refuted() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
-    host.see(sightings(2));
-    host.hear(1, reported(1, 1, group(cluster.id(), 90, [0, 1])));
+fn list_is_refuted_if_majority_of_its_voters_deny_it() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
+    host.set_peer_view(view_with_peers(2));
+    host.receive(1, group_report_push(1, 1, group(cluster.id(), 90, [0, 1])));
     assert_eq!(host.machine.cluster().unwrap().voters.len(), 2);
     let all = [VoterRef::Ordinal(1), VoterRef::Ordinal(2), VoterRef::Ordinal(3)];
     host.machine.established(&report(cluster.id(), 8, &all), host.now).unwrap();
     host.drain();
     assert_eq!(host.machine.cluster().unwrap().voters.len(), 2, "one of two is no majority");
-    let heard = Some(Heard { reporter: id(1), number: 1 });
-    host.hear(2, reported(2, 1, GroupReport { heard, ..group(cluster.id(), 8, [0, 1, 2]) }));
+    let heard = Some(ReportRef { reporter: id(1), number: 1 });
+    host.receive(2, group_report_push(2, 1, GroupReport { heard, ..group(cluster.id(), 8, [0, 1, 2]) }));
     assert_eq!(host.machine.cluster().unwrap().voters.len(), 2, "server 2 is none of the list's voters");
-    host.hear(1, reported(1, 2, group(cluster.id(), 90, [0, 2])));
+    host.receive(1, group_report_push(1, 2, group(cluster.id(), 90, [0, 2])));
     host.machine.established(&report(cluster.id(), 8, &all), host.now).unwrap();
-    let heard = Some(Heard { reporter: id(1), number: 2 });
-    host.hear(2, reported(2, 2, GroupReport { heard, ..group(cluster.id(), 8, []) }));
+    let heard = Some(ReportRef { reporter: id(1), number: 2 });
+    host.receive(2, group_report_push(2, 2, GroupReport { heard, ..group(cluster.id(), 8, []) }));
     assert_eq!(host.machine.cluster().unwrap().voters.len(), 2, "who names no voters denies none");
-    host.hear(2, reported(2, 3, GroupReport { heard, ..group(cluster.id(), 8, [0, 1, 2]) }));
+    host.receive(2, group_report_push(2, 3, GroupReport { heard, ..group(cluster.id(), 8, [0, 1, 2]) }));
     assert_eq!(host.machine.cluster().unwrap().voters.len(), 3, "both of its voters deny it");
 }
 
 #[test]
-fn two_lists_of_one_version_are_no_quorum_and_are_shown() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
-    host.hear(1, reported(1, 1, group(cluster.id(), 9, [0, 1])));
-    host.hear(2, reported(2, 1, group(cluster.id(), 9, [0, 2])));
+fn warns_about_different_lists_with_same_version() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
+    host.receive(1, group_report_push(1, 1, group(cluster.id(), 9, [0, 1])));
+    host.receive(2, group_report_push(2, 1, group(cluster.id(), 9, [0, 2])));
     assert!(host.machine.remarks().iter().any(|reason| matches!(reason, Reason::VotersDiffer { .. })));
-    host.hear(2, reported(2, 2, group(cluster.id(), 9, [0, 1])));
+    host.receive(2, group_report_push(2, 2, group(cluster.id(), 9, [0, 1])));
     assert_eq!(host.machine.remarks(), []);
 }
 
 /// If the server has no configuration version, a changed voter list gets a higher index than every report that its
 /// agent has seen.
 #[test]
-fn a_list_without_a_version_is_newer_than_all_that_its_reporter_had_heard_of() {
-    let cluster = founding(0..4, 1);
-    let mut host = Host::knowing(config(4), &cluster);
+fn changed_unversioned_list_outranks_all_lists_known_to_reporter() {
+    let cluster = initial_config_of(0..4, 1);
+    let mut host = Host::with_initial_config(config(4), &cluster);
     let own = |index: u64, voters: &[usize]| {
         let index = ListIndex { is_given: false, value: index };
         GroupReport { index, ..group(cluster.id(), 0, voters.to_vec()) }
     };
-    host.hear(1, reported(1, 1, own(1, &[0, 1, 2])));
+    host.receive(1, group_report_push(1, 1, own(1, &[0, 1, 2])));
     let report =
         |voters: &[VoterRef]| EstablishedReport { config_index: None, ..report(cluster.id(), 0, voters) };
     host.machine.established(&report(&[VoterRef::Ordinal(1), VoterRef::Ordinal(4)]), host.now).unwrap();
     host.drain();
     let group = host.disk.knowledge.reports[&id(0)].group.clone().unwrap();
     assert_eq!(group.index, ListIndex { is_given: false, value: 2 });
-    host.hear(1, reported(1, 2, own(3, &[0, 1, 2])));
+    host.receive(1, group_report_push(1, 2, own(3, &[0, 1, 2])));
     host.machine.established(&report(&[VoterRef::Ordinal(1), VoterRef::Ordinal(4)]), host.now).unwrap();
     host.drain();
     let group = host.disk.knowledge.reports[&id(0)].group.clone().unwrap();
@@ -158,21 +158,21 @@ fn a_list_without_a_version_is_newer_than_all_that_its_reporter_had_heard_of() {
 }
 
 #[test]
-fn a_voter_that_was_taken_out_waits_until_it_is_emptied() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
+fn removed_voter_waits_until_its_data_is_deleted() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
     host.machine.server_attests(server_with_data("first"), host.now);
-    host.hear(1, reported(1, 1, group(cluster.id(), 1, [1, 2])));
+    host.receive(1, group_report_push(1, 1, group(cluster.id(), 1, [1, 2])));
     assert_eq!(host.reasons(), ["removed_voter"]);
-    host.machine.server_attests(blank_server("first"), host.now);
+    host.machine.server_attests(empty_server("first"), host.now);
     assert_eq!(host.decision(), "join");
 }
 
 #[test]
-fn an_operators_word_on_the_voters_counts_against_all_that_was_reported_before() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
-    host.hear(1, reported(1, 4, group(cluster.id(), 9, [0, 1, 2])));
+fn operator_voter_list_supersedes_all_earlier_reports() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
+    host.receive(1, group_report_push(1, 4, group(cluster.id(), 9, [0, 1, 2])));
     let voters = |host: &Host| -> Vec<NodeId> {
         host.machine.cluster().unwrap().voters.iter().filter_map(|voter| voter.id).collect()
     };
@@ -184,20 +184,20 @@ fn an_operators_word_on_the_voters_counts_against_all_that_was_reported_before()
     host.machine.established(&adopt, host.now).unwrap();
     host.drain();
     assert_eq!(voters(&host), [id(0)]);
-    host.hear(1, reported(1, 5, group(cluster.id(), 12, [0, 1, 2])));
+    host.receive(1, group_report_push(1, 5, group(cluster.id(), 12, [0, 1, 2])));
     assert_eq!(voters(&host), [id(0)], "it has not seen the word");
     let both = [VoterRef::Id(id(0)), VoterRef::Id(id(3))];
     host.machine.established(&report(cluster.id(), 4, &both), host.now).unwrap();
     host.drain();
     assert_eq!(voters(&host), [id(0), id(3)], "its own reports carry it on");
     // A voter kept by the operator's list also carries the directive in its reports, although no command was run there.
-    let of_host = known(&host);
+    let of_host = full_state_push(&host);
     let carried = host.disk.own_report().unwrap().group.clone().unwrap();
     let theirs = GroupReport { generation: carried.generation, ..group(cluster.id(), 5, [0, 3, 4]) };
-    host.hear(3, reported(3, 1, theirs));
+    host.receive(3, group_report_push(3, 1, theirs));
     assert_eq!(voters(&host), [id(0), id(3), id(4)]);
-    let mut stranger = Host::restarted(config(3), FoundingRecord::blank(key(7)));
-    stranger.hear(0, of_host);
+    let mut stranger = Host::restarted(config(3), BootstrapRecord::blank(key(7)));
+    stranger.receive(0, of_host);
     let adopt = EstablishedReport { adopt: true, ..report(cluster.id(), 9, &[VoterRef::Id(id(7))]) };
     assert_eq!(
         stranger.machine.established(&adopt, stranger.now),
@@ -207,17 +207,17 @@ fn an_operators_word_on_the_voters_counts_against_all_that_was_reported_before()
 }
 
 #[test]
-fn two_words_on_the_voters_that_have_not_seen_each_other_leave_no_quorum_and_equal_ones_are_one() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
+fn concurrent_operator_voter_lists_conflict_unless_equal() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
     let said = |voters: &[usize], index| {
         let group = group(cluster.id(), index, voters.to_vec());
-        GroupReport { generation: Generation::default().next(&group.voters), ..group }
+        GroupReport { generation: VoterListGeneration::default().next(&group.voters), ..group }
     };
-    host.hear(1, reported(1, 1, said(&[0, 1], 4)));
-    host.hear(2, reported(2, 1, said(&[0, 1], 4)));
+    host.receive(1, group_report_push(1, 1, said(&[0, 1], 4)));
+    host.receive(2, group_report_push(2, 1, said(&[0, 1], 4)));
     assert!(host.machine.remarks().iter().all(|reason| reason.code() != "voters_differ"));
-    host.hear(2, reported(2, 2, said(&[0, 2], 6)));
+    host.receive(2, group_report_push(2, 2, said(&[0, 2], 6)));
     assert!(host.machine.remarks().iter().any(|reason| reason.code() == "voters_differ"));
     let adopt = EstablishedReport {
         adopt: true,
@@ -229,48 +229,48 @@ fn two_words_on_the_voters_that_have_not_seen_each_other_leave_no_quorum_and_equ
 }
 
 /// Returns the leader's agent's notification that this server is a member, or that it must wait for the given reason.
-fn admittance(cluster_id: ClusterId, wait: Option<Held>) -> Admittance {
-    Admittance { cluster_id, is_listed: wait.is_none(), wait, members: vec![] }
+fn admission_status(cluster_id: ClusterId, wait: Option<AdmissionDelay>) -> AdmissionStatus {
+    AdmissionStatus { cluster_id, is_listed: wait.is_none(), wait, members: vec![] }
 }
 
 #[test]
-fn a_word_on_the_place_among_the_members_counts_from_those_who_have_a_say_there() {
-    let cluster = founding(1..4, 1);
-    let joiner = Config { entry: Entry::Admitted, ..config(3) };
-    let mut host = Host::knowing(joiner, &cluster);
-    host.machine.server_attests(blank_server("a"), host.now);
+fn admission_status_is_accepted_only_from_founders_and_voters() {
+    let cluster = initial_config_of(1..4, 1);
+    let joiner = Config { entry: ServerJoinMethod::Admitted, ..config(3) };
+    let mut host = Host::with_initial_config(joiner, &cluster);
+    host.machine.server_attests(empty_server("a"), host.now);
     host.drain();
     assert_eq!(host.reasons(), ["not_admitted"]);
-    let down = || Some(Held::VoterDown("b".to_owned()));
-    host.machine.hear_admittance(id(9), admittance(cluster.id(), None), host.now);
-    host.machine.hear_admittance(id(1), admittance([9; 16].into(), None), host.now);
-    let long = Some(Held::VoterDown("x".repeat(1_000)));
-    host.machine.hear_admittance(id(1), admittance(cluster.id(), long), host.now);
+    let down = || Some(AdmissionDelay::VoterDown("b".to_owned()));
+    host.machine.hear_admittance(id(9), admission_status(cluster.id(), None), host.now);
+    host.machine.hear_admittance(id(1), admission_status([9; 16].into(), None), host.now);
+    let long = Some(AdmissionDelay::VoterDown("x".repeat(1_000)));
+    host.machine.hear_admittance(id(1), admission_status(cluster.id(), long), host.now);
     assert_eq!((host.reasons(), host.machine.admits()), (vec!["not_admitted"], None));
-    host.machine.hear_admittance(id(1), admittance(cluster.id(), down()), host.now);
+    host.machine.hear_admittance(id(1), admission_status(cluster.id(), down()), host.now);
     assert_eq!((host.reasons(), host.machine.admits()), (vec!["voter_down"], Some(id(1))));
-    host.machine.hear_admittance(id(2), admittance(cluster.id(), None), host.now);
+    host.machine.hear_admittance(id(2), admission_status(cluster.id(), None), host.now);
     assert_eq!((host.decision(), host.machine.admits()), ("join", Some(id(2))));
-    let other = Some(Held::Other("x".to_owned(), "y".to_owned()));
+    let other = Some(AdmissionDelay::Other("x".to_owned(), "y".to_owned()));
     for (wait, remarks) in [(down(), vec!["voter_down"]), (other, vec![])] {
         let members = vec![Voter::founder(1, &founder(1))];
-        let word = Admittance { is_listed: true, members, ..admittance(cluster.id(), wait) };
+        let word = AdmissionStatus { is_listed: true, members, ..admission_status(cluster.id(), wait) };
         host.machine.hear_admittance(id(2), word, host.now);
         assert_eq!(host.decision(), "join");
         assert_eq!(host.machine.remarks().iter().map(Reason::code).collect::<Vec<_>>(), remarks);
     }
     host.wait(11 * SECOND);
     assert_eq!(host.reasons(), ["not_admitted"], "it is said every few seconds");
-    host.machine.hear_admittance(id(2), admittance(cluster.id(), None), host.now);
+    host.machine.hear_admittance(id(2), admission_status(cluster.id(), None), host.now);
     host.machine.server_attests(server_with_data("a"), host.now);
-    host.hear(1, reported(1, 1, group(cluster.id(), 1, [0, 1, 2])));
+    host.receive(1, group_report_push(1, 1, group(cluster.id(), 1, [0, 1, 2])));
     assert_eq!((host.decision(), host.machine.admits()), ("resume", None), "it is a voter now");
 }
 
 #[test]
-fn a_recovered_server_comes_up_alone_until_it_has_reported_so() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
+fn recovering_server_starts_alone_until_it_reports_cluster() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
     host.machine.server_attests(server_with_data("a"), host.now);
     host.machine.established(&report(cluster.id(), 4, &[]), host.now).unwrap();
     host.drain();
@@ -288,9 +288,10 @@ fn a_recovered_server_comes_up_alone_until_it_has_reported_so() {
 }
 
 #[test]
-fn an_operator_may_go_on_with_data_from_a_backup() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(Config { entry: Entry::Admitted, ..config(3) }, &cluster);
+fn operator_can_recover_from_backup_data() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host =
+        Host::with_initial_config(Config { entry: ServerJoinMethod::Admitted, ..config(3) }, &cluster);
     let at = |number| ServerReport { starts: Some(number), once: true, ..server_with_data("a") };
     host.machine.server_attests(at(900), host.now);
     host.machine.established(&report(cluster.id(), 4, &[]), host.now).unwrap();
@@ -310,12 +311,12 @@ fn an_operator_may_go_on_with_data_from_a_backup() {
 }
 
 #[test]
-fn the_servers_own_list_is_compared_with_the_one_that_counts() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
+fn warns_if_local_voter_list_differs_from_effective_list() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
     let codes = |host: &Host| host.machine.remarks().iter().map(Reason::code).collect::<Vec<_>>();
     assert_eq!(codes(&host), ["server_unknown"]);
-    host.machine.server_attests(blank_server("a"), host.now);
+    host.machine.server_attests(empty_server("a"), host.now);
     let list = |cluster_id, ordinals: &[u16]| {
         let voters: Vec<_> = ordinals.iter().copied().map(VoterRef::Ordinal).collect();
         Some(report(cluster_id, 1, &voters))
@@ -331,31 +332,34 @@ fn the_servers_own_list_is_compared_with_the_one_that_counts() {
 }
 
 #[test]
-fn a_founder_that_was_removed_is_told_no_number() {
-    let cluster = founding(0..3, 1);
+fn removed_founder_gets_no_ordinal() {
+    let cluster = initial_config_of(0..3, 1);
     let ordinal = |host: &Host| host.machine.decision().group().unwrap().me.ordinal;
     let mut host = Host::new(Config { ..config(3) });
-    host.hear(2, founded(&cluster));
+    host.receive(2, config_push(&cluster));
     assert_eq!(ordinal(&host), Some(1));
-    host.hear(1, reported(1, 1, group(cluster.id(), 1, [1, 2])));
+    host.receive(1, group_report_push(1, 1, group(cluster.id(), 1, [1, 2])));
     assert_eq!((host.decision(), ordinal(&host)), ("join", None));
-    let founding = founding(1..4, 1);
-    assert_eq!([0, 1, 2, 3].map(|server| founding.ordinal(id(server))), [None, Some(1), Some(2), Some(3)]);
+    let initial_config = initial_config_of(1..4, 1);
+    assert_eq!(
+        [0, 1, 2, 3].map(|server| initial_config.ordinal(id(server))),
+        [None, Some(1), Some(2), Some(3)]
+    );
 }
 
 /// A denial of an earlier report does not refute the reporter's current list. Two different lists with the same index
 /// are reported as `voters_differ`.
 #[test]
-fn a_list_is_refuted_by_those_who_have_heard_of_it_and_go_by_an_older_one() {
-    let cluster = founding(0..3, 1);
+fn list_is_refuted_only_by_voters_that_saw_it_and_report_older_one() {
+    let cluster = initial_config_of(0..3, 1);
     for (heard, index, voters, differ) in [(1, 8, 2, false), (2, 8, 3, false), (2, 90, 2, true)] {
-        let mut host = Host::knowing(config(3), &cluster);
-        host.see(sightings(3));
-        host.hear(1, reported(1, 2, group(cluster.id(), 90, [2, 3])));
+        let mut host = Host::with_initial_config(config(3), &cluster);
+        host.set_peer_view(view_with_peers(3));
+        host.receive(1, group_report_push(1, 2, group(cluster.id(), 90, [2, 3])));
         for denier in [2, 3] {
-            let heard = Some(Heard { reporter: id(1), number: heard });
+            let heard = Some(ReportRef { reporter: id(1), number: heard });
             let denial = GroupReport { heard, ..group(cluster.id(), index, [0, 1, 2]) };
-            host.hear(denier, reported(denier, 1, denial));
+            host.receive(denier, group_report_push(denier, 1, denial));
         }
         let is_told = host.machine.remarks().iter().any(|reason| reason.code() == "voters_differ");
         assert_eq!(is_told, differ);
@@ -366,20 +370,22 @@ fn a_list_is_refuted_by_those_who_have_heard_of_it_and_go_by_an_older_one() {
 /// If a kind of server adds itself to the cluster, one that has data but is not listed was either removed or
 /// interrupted during its first start.
 #[test]
-fn a_server_whose_first_start_was_cut_off_is_started_again_where_it_puts_itself_on_the_list() {
-    let cluster = founding(0..3, 1);
-    for (entry, told) in [(Entry::ByItself, "join"), (Entry::Admitted, "wait")] {
-        let mut host = Host::knowing(Config { entry, ..config(3) }, &cluster);
-        let list = |index, voters: &[usize]| reported(1, index, group(cluster.id(), index, voters.to_vec()));
-        host.machine.server_begins(blank_server("a"), host.now);
+fn self_joining_server_restarts_after_interrupted_first_start() {
+    let cluster = initial_config_of(0..3, 1);
+    for (entry, told) in [(ServerJoinMethod::ByItself, "join"), (ServerJoinMethod::Admitted, "wait")] {
+        let mut host = Host::with_initial_config(Config { entry, ..config(3) }, &cluster);
+        let list = |index, voters: &[usize]| {
+            group_report_push(1, index, group(cluster.id(), index, voters.to_vec()))
+        };
+        host.machine.server_begins(empty_server("a"), host.now);
         host.drain();
         host.machine.server_attests(server_with_data("a"), host.now);
-        host.hear(1, list(1, &[1, 2]));
+        host.receive(1, list(1, &[1, 2]));
         assert_eq!(host.decision(), told);
         assert_eq!(host.machine.server_comes(host.now), told == "join");
-        host.hear(1, list(2, &[0, 1, 2]));
+        host.receive(1, list(2, &[0, 1, 2]));
         assert_eq!(host.decision(), "resume");
-        host.hear(1, list(3, &[1, 2]));
+        host.receive(1, list(3, &[1, 2]));
         assert_eq!(host.reasons(), ["removed_voter"]);
         assert!(!host.machine.server_comes(host.now));
     }
@@ -387,11 +393,11 @@ fn a_server_whose_first_start_was_cut_off_is_started_again_where_it_puts_itself_
 
 /// A server that was never a voter may join with data of this cluster; a removed voter must be emptied first.
 #[test]
-fn a_server_that_was_named_once_is_missed_once_it_is_not() {
-    let cluster = founding(1..4, 1);
-    let list = |index, voters: [usize; 3]| reported(1, index, group(cluster.id(), index, voters));
-    let mut host = Host::knowing(config(3), &cluster);
-    host.hear(1, list(1, [1, 2, 3]));
+fn unlisted_server_with_data_joins_unless_it_was_removed() {
+    let cluster = initial_config_of(1..4, 1);
+    let list = |index, voters: [usize; 3]| group_report_push(1, index, group(cluster.id(), index, voters));
+    let mut host = Host::with_initial_config(config(3), &cluster);
+    host.receive(1, list(1, [1, 2, 3]));
     host.machine.server_attests(server_with_data("a"), host.now);
     host.drain();
     assert_eq!(host.reasons(), ["server_holds_data"]);
@@ -399,28 +405,28 @@ fn a_server_that_was_named_once_is_missed_once_it_is_not() {
     host.machine.server_attests(identified, host.now);
     host.drain();
     assert_eq!(host.decision(), "join");
-    host.hear(1, list(2, [0, 1, 2]));
+    host.receive(1, list(2, [0, 1, 2]));
     assert_eq!(host.decision(), "resume");
-    host.machine.server_attests(blank_server("a"), host.now);
+    host.machine.server_attests(empty_server("a"), host.now);
     host.drain();
     assert_eq!(host.reasons(), ["server_state_lost"]);
     host.machine.server_attests(server_with_data("a"), host.now);
-    host.hear(1, list(3, [1, 2, 3]));
+    host.receive(1, list(3, [1, 2, 3]));
     assert_eq!(host.reasons(), ["removed_voter"]);
-    host.machine.hear_admittance(id(1), admittance(cluster.id(), None), host.now);
+    host.machine.hear_admittance(id(1), admission_status(cluster.id(), None), host.now);
     host.wait(SECOND);
     assert_eq!(host.decision(), "join", "it is on the list again");
 }
 
 #[test]
-fn a_voter_is_shown_as_it_announces_itself_now_and_one_that_nobody_knows_by_its_address() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
-    let mut seen = sightings(2);
+fn voters_show_current_endpoints_and_unknown_ones_reported_address() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
+    let mut seen = view_with_peers(2);
     let moved: Endpoints = [("raft".parse().unwrap(), "10.9.9.9:5001".to_owned())].into();
     seen.nodes.get_mut(&id(1)).unwrap().founder.endpoints = moved.clone();
     seen.nodes.get_mut(&id(2)).unwrap().founder.endpoints.clear();
-    host.see(seen);
+    host.set_peer_view(seen);
     let endpoints = |host: &Host| -> Vec<Endpoints> {
         let voters = &host.machine.decision().group().unwrap().voters;
         voters.iter().map(|voter| voter.endpoints.clone()).collect()
@@ -435,9 +441,9 @@ fn a_voter_is_shown_as_it_announces_itself_now_and_one_that_nobody_knows_by_its_
 }
 
 #[test]
-fn the_next_own_number_is_after_those_of_the_same_cluster_that_no_server_gave() {
-    let cluster = founding(0..3, 1);
-    let mut host = Host::knowing(config(3), &cluster);
+fn next_index_follows_agent_assigned_indexes_of_same_cluster() {
+    let cluster = initial_config_of(0..3, 1);
+    let mut host = Host::with_initial_config(config(3), &cluster);
     let own = |cluster_id, value| {
         let index = ListIndex { is_given: false, value };
         GroupReport { index, ..group(cluster_id, 0, [0, 1, 2]) }
@@ -447,22 +453,22 @@ fn the_next_own_number_is_after_those_of_the_same_cluster_that_no_server_gave() 
         (2, own(cluster.id(), 4), 5),
         (3, own([9; 16].into(), 7), 5),
     ] {
-        host.hear(reporter, reported(reporter, 1, group));
-        assert_eq!(host.disk.reading().next_own_index(cluster.id()), next);
+        host.receive(reporter, group_report_push(reporter, 1, group));
+        assert_eq!(host.disk.authority().next_agent_assigned_index(cluster.id()), next);
     }
 }
 
 #[test]
-fn the_reports_of_a_voter_that_an_operator_kept_carry_his_word() {
-    let cluster = founding(0..3, 1);
+fn voter_kept_by_operator_propagates_list_generation() {
+    let cluster = initial_config_of(0..3, 1);
     for (voters, is_kept) in [([0, 1], true), ([1, 2], false)] {
-        let mut host = Host::knowing(config(3), &cluster);
+        let mut host = Host::with_initial_config(config(3), &cluster);
         let said = group(cluster.id(), 4, voters);
-        let generation = Generation::default().next(&said.voters);
-        host.hear(1, reported(1, 1, GroupReport { generation, ..said }));
+        let generation = VoterListGeneration::default().next(&said.voters);
+        host.receive(1, group_report_push(1, 1, GroupReport { generation, ..said }));
         host.machine.established(&report(cluster.id(), 5, &[VoterRef::Id(id(0))]), host.now).unwrap();
         host.drain();
         let own = host.disk.own_report().unwrap().group.as_ref().unwrap().generation;
-        assert_eq!(own, if is_kept { generation } else { Generation::default() });
+        assert_eq!(own, if is_kept { generation } else { VoterListGeneration::default() });
     }
 }

@@ -13,18 +13,18 @@ use crate::{
 
 /// Number of accusers of one member that are gossiped on: `CONFIRMATIONS`, plus one because a suspecting node does not count
 /// itself.
-const PASSED_ON: usize = CONFIRMATIONS + 1;
-/// Upper bound on accusers kept per member, so that a hostile member cannot grow the table: `PASSED_ON` for each kind of
+const MAX_FORWARDED: usize = CONFIRMATIONS + 1;
+/// Upper bound on accusers kept per member, so that a hostile member cannot grow the table: `MAX_FORWARDED` for each kind of
 /// evidence.
-const REMEMBERED: usize = 2 * PASSED_ON;
+const MAX_ACCUSERS: usize = 2 * MAX_FORWARDED;
 
 /// Received accusations (reports that a node suspects a member), indexed by suspect and then by accuser.
 #[derive(Debug, Default)]
-pub(super) struct Accusers {
+pub(super) struct Confirmations {
     by_accused: BTreeMap<NodeId, BTreeMap<NodeId, Accusation>>,
 }
 
-impl Accusers {
+impl Confirmations {
     fn of(&self, accused: &Peer, incarnation: u16) -> impl Iterator<Item = &Accusation> {
         let all = self.by_accused.get(&accused.id).into_iter().flat_map(BTreeMap::values);
         all.filter(move |said| said.accused == *accused && said.incarnation >= incarnation)
@@ -37,14 +37,14 @@ impl Accusers {
 
     /// Returns true if enough nodes have reported equal or stronger evidence against the member that this accusation is
     /// redundant.
-    pub(super) fn are_enough(&self, said: &Accusation) -> bool {
+    pub(super) fn is_redundant(&self, said: &Accusation) -> bool {
         let as_bad = |known: &&Accusation| known.evidence >= said.evidence;
-        self.of(&said.accused, said.incarnation).filter(as_bad).count() >= PASSED_ON
+        self.of(&said.accused, said.incarnation).filter(as_bad).count() >= MAX_FORWARDED
     }
 
     /// Stores an accusation against a member's current generation. For each accuser, keeps the one with the highest
     /// incarnation and then the strongest evidence.
-    pub(super) fn remember(&mut self, said: Accusation) {
+    pub(super) fn insert(&mut self, said: Accusation) {
         let weight = |said: &Accusation| (said.incarnation, said.evidence);
         let accusers = self.by_accused.entry(said.accused.id).or_default();
         accusers.retain(|_, known| known.accused == said.accused);
@@ -52,7 +52,7 @@ impl Accusers {
         if weight(known) < weight(&said) {
             *known = said;
         }
-        if accusers.len() > REMEMBERED
+        if accusers.len() > MAX_ACCUSERS
             && let Some(least) = accusers.values().min_by_key(|said| weight(said)).map(|said| said.from)
         {
             accusers.remove(&least);

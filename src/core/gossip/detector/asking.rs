@@ -4,8 +4,8 @@
 use rand::{rngs::StdRng, seq::IteratorRandom as _};
 
 use crate::gossip::{
-    action::{Action, Draft},
-    facts::Facts,
+    action::{Action, SwimMessage},
+    facts::GossipContext,
     peer::Peer,
     rumours::Rumour,
     swim::{
@@ -16,41 +16,41 @@ use crate::gossip::{
 
 /// Number of members asked to confirm a suspicion by probing: twice the required confirmations plus one, since some of
 /// them may be slow or down too.
-const ASKED: usize = 5;
+const CONFIRM_FANOUT: usize = 5;
 /// Maximum number of members notified directly of a crash. The rest learn of it through gossip.
-const ANNOUNCED_TO: usize = 64;
+const MAX_NOTIFIED: usize = 64;
 
 /// Builds a ping that tells its target that it is suspected. The target's ack carries the refutation.
-pub(super) fn accusing_ping(accused: &Peer, incarnation: u16) -> Draft {
+pub(super) fn accusing_ping(accused: &Peer, incarnation: u16) -> SwimMessage {
     let suspect = MemberState::new(*accused, incarnation, SwimStatus::Suspect);
-    Draft { message: MessageType::Ping(0), updates: vec![suspect], items: vec![] }
+    SwimMessage { message: MessageType::Ping(0), updates: vec![suspect], items: vec![] }
 }
 
 /// Returns the action that notifies a member that it is suspected.
-pub(super) fn warning(accused: &Peer, incarnation: u16) -> Action {
+pub(super) fn notify_suspect(accused: &Peer, incarnation: u16) -> Action {
     Action::Send(*accused, accusing_ping(accused, incarnation))
 }
 
 /// Asks a few random members to probe the suspect themselves.
-pub(super) fn ask_others(
+pub(super) fn request_confirmations(
     accused: &Peer,
     incarnation: u16,
-    facts: &Facts<'_>,
+    context: &GossipContext<'_>,
     rng: &mut StdRng,
     out: &mut Vec<Action>,
 ) {
-    let others = facts.engine.members().filter(|peer| *peer != accused).copied();
-    let item = Rumour::Check { asker: facts.me(), accused: *accused, incarnation }.encode();
-    let asked = others.sample(rng, ASKED).into_iter();
-    out.extend(asked.map(|other| Action::Send(other, Draft::item(item.clone()))));
+    let others = context.swim.members().filter(|peer| *peer != accused).copied();
+    let item = Rumour::Check { asker: context.me(), accused: *accused, incarnation }.encode();
+    let asked = others.sample(rng, CONFIRM_FANOUT).into_iter();
+    out.extend(asked.map(|other| Action::Send(other, SwimMessage::item(item.clone()))));
 }
 
 /// Notifies members directly that a member is suspect or down. Both notifications go to the same recipients, those that
 /// follow this node in id order, because a recipient distrusts a failure declaration unless it has seen the suspicion
 /// first.
-pub(super) fn announce(state: &MemberState, facts: &Facts<'_>, out: &mut Vec<Action>) {
-    let me = facts.me().id;
-    let others = || facts.roster.active().filter(|other| other.id != state.peer.id);
+pub(super) fn notify_members(state: &MemberState, context: &GossipContext<'_>, out: &mut Vec<Action>) {
+    let me = context.me().id;
+    let others = || context.members.active().filter(|other| other.id != state.peer.id);
     let told = others().filter(|other| other.id > me).chain(others().filter(|other| other.id < me));
-    out.extend(told.take(ANNOUNCED_TO).map(|other| Action::Send(other, Draft::update(*state))));
+    out.extend(told.take(MAX_NOTIFIED).map(|other| Action::Send(other, SwimMessage::update(*state))));
 }

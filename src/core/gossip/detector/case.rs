@@ -3,110 +3,119 @@
 use std::time::{Duration, Instant};
 
 use crate::gossip::{
-    action::{Action, Source, Suspect},
-    facts::Facts,
+    action::{Action, SuspicionReport, SuspicionSource},
+    facts::GossipContext,
     peer::Peer,
-    roster::Life,
+    roster::MemberLiveness,
     rumours::Evidence,
 };
 
 /// Ratio of the unconfirmed suspicion timeout to the confirmed one. Other members are asked to confirm immediately, so
 /// a dead member's suspicion is confirmed within two probe timeouts. Lifeguard's factor of six would only prolong the
 /// suspicions of a node that gets no responses at all, which is itself the faulty one.
-const UNCONFIRMED: u32 = 4;
+const UNCONFIRMED_FACTOR: u32 = 4;
 /// Number of confirmations at which the suspicion timeout reaches its minimum (Lifeguard's K). Fewer are needed if
 /// fewer members are available to confirm.
 pub(super) const CONFIRMATIONS: usize = 2;
 /// Maximum number of times that a failure declaration is postponed because reachable members do not confirm it, or
 /// because the suspect is still sending messages.
-const PUT_OFF: u32 = 3;
+const MAX_POSTPONEMENTS: u32 = 3;
 /// How long a node that receives no messages at all refrains from declaring failures, since it is probably partitioned
 /// or stalled itself. Meanwhile its view is stale and it does not report a quorum. The value exceeds the 20 s outages
 /// in the Rapid paper's experiments, but an operator who looks after half a minute should see which members are
 /// missing, because all the others may really be down.
-const CUT_OFF_JUDGES_AFTER: Duration = Duration::from_secs(25);
+const ISOLATION_GRACE: Duration = Duration::from_secs(25);
 
 /// An open suspicion of one member.
 #[derive(Debug)]
-pub(super) struct Case {
+pub(super) struct Suspicion {
     pub(super) accused: Peer,
     pub(super) incarnation: u16,
     /// Time at which the suspicion timeout started, or was last restarted.
     pub(super) since: Instant,
     /// Time at which the suspect was last notified.
-    pub(super) warned: Instant,
+    pub(super) last_notified: Instant,
     pub(super) evidence: Evidence,
     /// Set if a TCP connection to the suspect's host timed out, which indicates a host or network outage rather than
     /// just a stalled process.
-    pub(super) is_unreached: bool,
+    pub(super) connect_timed_out: bool,
     /// Set if the suspicion began when this node's own probe had its connection refused. Only one node per probe period
     /// detects a crash this way, and overload does not cause refusals, so that node can afford to notify other members
     /// directly.
     pub(super) is_announced: bool,
-    put_off: u32,
+    postponements: u32,
     /// Set if the suspicion was prompted by another node's failure declaration. That declaration is not applied until
     /// this suspicion times out.
-    pub(super) doubted: bool,
+    pub(super) from_declaration: bool,
     /// Set if this node had received no messages for a long time when the suspicion timeout started.
-    deaf: bool,
+    was_isolated: bool,
 }
 
 /// The suspicion timeouts for each kind of evidence.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Waits {
+pub(super) struct SuspicionTimeouts {
     /// Timeout for a confirmed suspicion.
     pub(super) confirmed: Duration,
     /// Timeout for a confirmed suspicion if TCP connections to the host also time out.
-    pub(super) unreached: Duration,
+    pub(super) unreachable: Duration,
     /// Timeout if the host refuses connections, which indicates that the process has exited.
-    pub(super) gone: Duration,
+    pub(super) refused: Duration,
 }
 
-impl Case {
+impl Suspicion {
     /// Opens a suspicion, starting its timeout now.
-    pub(super) fn new(suspect: &Suspect, facts: &Facts<'_>) -> Self {
-        let Suspect { accused, incarnation, evidence, source } = *suspect;
-        let (since, doubted) = (facts.now, source == Source::Verdict);
-        let deaf = facts.long_silence().is_some();
+    pub(super) fn new(suspect: &SuspicionReport, context: &GossipContext<'_>) -> Self {
+        let SuspicionReport { accused, incarnation, evidence, source } = *suspect;
+        let (since, doubted) = (context.now, source == SuspicionSource::Declaration);
+        let deaf = context.isolated_for().is_some();
         Self {
             accused,
             incarnation,
             since,
-            warned: since,
+            last_notified: since,
             evidence,
-            is_unreached: false,
-            is_announced: source == Source::Probe && evidence == Evidence::Refused,
-            put_off: 0,
-            doubted,
-            deaf,
+            connect_timed_out: false,
+            is_announced: source == SuspicionSource::Probe && evidence == Evidence::Refused,
+            postponements: 0,
+            from_declaration: doubted,
+            was_isolated: deaf,
         }
     }
 
     /// Restarts the suspicion timeout.
-    pub(super) fn begin(&mut self, facts: &Facts<'_>) {
-        (self.since, self.warned, self.is_unreached) = (facts.now, facts.now, false);
-        self.deaf = facts.long_silence().is_some();
+    pub(super) fn restart(&mut self, context: &GossipContext<'_>) {
+        (self.since, self.last_notified, self.connect_timed_out) = (context.now, context.now, false);
+        self.was_isolated = context.isolated_for().is_some();
     }
 
     /// Returns the time at which the suspicion times out. `confirmers` is the evidence reported by other nodes, and
     /// `others` is the number of members that could confirm.
-    pub(super) fn verdict_at(&self, confirmers: &[Evidence], waits: Waits, others: usize) -> Instant {
-        self.since + self.wait(confirmers, waits, others)
+    pub(super) fn deadline(
+        &self,
+        confirmers: &[Evidence],
+        waits: SuspicionTimeouts,
+        others: usize,
+    ) -> Instant {
+        self.since + self.timeout(confirmers, waits, others)
     }
 
-    fn wait(&self, confirmers: &[Evidence], waits: Waits, others: usize) -> Duration {
+    fn timeout(&self, confirmers: &[Evidence], waits: SuspicionTimeouts, others: usize) -> Duration {
         let needed = CONFIRMATIONS.min(others);
         let confirmations = confirmers.len().min(needed);
         let refused = confirmers.iter().filter(|evidence| **evidence == Evidence::Refused).count()
             + usize::from(self.evidence == Evidence::Refused);
         // One refused connection is not enough if another member could check too: a firewall also refuses connections.
         if refused > needed.min(1) {
-            return waits.gone.min(waits.confirmed);
+            return waits.refused.min(waits.confirmed);
         }
-        let (shortest, longest) = (waits.confirmed, waits.confirmed * UNCONFIRMED);
+        let (shortest, longest) = (waits.confirmed, waits.confirmed * UNCONFIRMED_FACTOR);
         if confirmations == needed {
             // Without any confirmation, this node cannot tell whether its own host or the suspect's is partitioned.
-            return if self.is_unreached && needed > 0 { waits.unreached.min(shortest) } else { shortest };
+            return if self.connect_timed_out && needed > 0 {
+                waits.unreachable.min(shortest)
+            } else {
+                shortest
+            };
         }
         let counted = |count: usize| f64::from(u32::try_from(count + 1).unwrap_or(u32::MAX)).ln();
         longest - (longest - shortest).mul_f64(counted(confirmations) / counted(needed))
@@ -114,8 +123,8 @@ impl Case {
 
     /// Returns how long this node has received no messages at all, if that is abnormally long and the suspect's host
     /// has not refused a connection.
-    pub(super) fn silence(&self, confirmers: &[Evidence], facts: &Facts<'_>) -> Option<Duration> {
-        facts.long_silence().filter(|_| !self.is_refused(confirmers))
+    pub(super) fn silence(&self, confirmers: &[Evidence], context: &GossipContext<'_>) -> Option<Duration> {
+        context.isolated_for().filter(|_| !self.is_refused(confirmers))
     }
 
     fn is_refused(&self, confirmers: &[Evidence]) -> bool {
@@ -124,77 +133,89 @@ impl Case {
 
     /// Returns true if the failure declaration should wait because this node appears to be isolated: it receives no
     /// messages, although the cluster has members other than the suspect.
-    pub(super) fn is_cut_off(&self, confirmers: &[Evidence], facts: &Facts<'_>) -> bool {
-        let may_wait = || match facts.long_silence() {
-            Some(silence) => silence < CUT_OFF_JUDGES_AFTER,
-            None => self.was_unheard(facts),
+    pub(super) fn is_isolated(&self, confirmers: &[Evidence], context: &GossipContext<'_>) -> bool {
+        let may_wait = || match context.isolated_for() {
+            Some(silence) => silence < ISOLATION_GRACE,
+            None => self.may_have_missed_refutation(context),
         };
-        facts.others() > 1 && !self.is_refused(confirmers) && may_wait()
+        context.others() > 1 && !self.is_refused(confirmers) && may_wait()
     }
 
     /// Returns true if this node may have been unable to receive a refutation: it was isolated when the timeout
     /// started, or has received nothing since. Brief contact after isolation is not enough to declare a failure.
-    fn was_unheard(&self, facts: &Facts<'_>) -> bool {
-        self.deaf || facts.roster.last_contact().is_some_and(|at| at <= self.since)
+    fn may_have_missed_refutation(&self, context: &GossipContext<'_>) -> bool {
+        self.was_isolated || context.members.last_contact().is_some_and(|at| at <= self.since)
     }
 
     /// Returns true if only this node would consider the member failed: either the suspect has sent a message since the
     /// timeout started, or other members are reachable and none confirms.
-    pub(super) fn is_unshared(&self, confirmers: &[Evidence], facts: &Facts<'_>) -> bool {
+    pub(super) fn is_uncorroborated(&self, confirmers: &[Evidence], context: &GossipContext<'_>) -> bool {
         let Self { accused, since, .. } = self;
-        let heard = facts.roster.heard(&accused.id);
-        let itself = heard.is_some_and(|heard| heard.at > *since && heard.life == *accused);
-        let mut others = facts.engine.members().map(|peer| peer.id).filter(|id| *id != accused.id);
-        itself || (confirmers.is_empty() && others.any(|id| facts.roster.was_heard_since(&id, *since)))
+        let heard = context.members.heard(&accused.id);
+        let itself = heard.is_some_and(|heard| heard.at > *since && heard.peer == *accused);
+        let mut others = context.swim.members().map(|peer| peer.id).filter(|id| *id != accused.id);
+        itself || (confirmers.is_empty() && others.any(|id| context.members.was_heard_since(&id, *since)))
     }
 
     /// Counts one postponement of the failure declaration. Returns false if the limit has already been reached.
-    pub(super) fn try_put_off(&mut self) -> bool {
-        let may = self.put_off < PUT_OFF;
-        self.put_off += u32::from(may);
+    pub(super) fn try_postpone(&mut self) -> bool {
+        let may = self.postponements < MAX_POSTPONEMENTS;
+        self.postponements += u32::from(may);
         may
     }
 }
 
 /// Suspects a member that is alive in the local view because another node has declared it failed. This lets the member
 /// refute: a remote declaration alone never marks it as failed.
-pub(in crate::gossip) fn doubt(accused: &Peer, at: u16, facts: &Facts<'_>, out: &mut Vec<Action>) {
+pub(in crate::gossip) fn suspect_declared(
+    accused: &Peer,
+    at: u16,
+    context: &GossipContext<'_>,
+    out: &mut Vec<Action>,
+) {
     // After this node has rejoined across a healed partition, its former side may keep sending outdated declarations
     // for a while.
-    if facts.is_settling {
+    if context.is_settling {
         return;
     }
     // A higher incarnation means that the member has already refuted this suspicion.
-    if let Life::Alive { incarnation } = facts.roster.state(accused)
+    if let MemberLiveness::Alive { incarnation } = context.members.liveness(accused)
         && incarnation <= at
-        && let Some(accused) = facts.roster.peer(&accused.id)
+        && let Some(accused) = context.members.peer(&accused.id)
     {
         let evidence = Evidence::Silent;
-        out.push(Action::Suspect(Suspect { accused, incarnation: at, evidence, source: Source::Verdict }));
+        out.push(Action::Suspect(SuspicionReport {
+            accused,
+            incarnation: at,
+            evidence,
+            source: SuspicionSource::Declaration,
+        }));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gossip::fixture::{View, peer};
+    use crate::gossip::fixture::{ClusterFixture, peer};
 
-    const WAITS: Waits = Waits {
+    const TIMEOUTS: SuspicionTimeouts = SuspicionTimeouts {
         confirmed: Duration::from_secs(1),
-        unreached: Duration::from_millis(500),
-        gone: Duration::from_millis(300),
+        unreachable: Duration::from_millis(500),
+        refused: Duration::from_millis(300),
     };
 
-    fn case(evidence: Evidence) -> Case {
-        let suspect = Suspect { accused: peer(2), incarnation: 0, evidence, source: Source::Probe };
-        Case::new(&suspect, &View::of([]).facts())
+    fn new_suspicion(evidence: Evidence) -> Suspicion {
+        let suspect =
+            SuspicionReport { accused: peer(2), incarnation: 0, evidence, source: SuspicionSource::Probe };
+        Suspicion::new(&suspect, &ClusterFixture::of([]).context())
     }
 
     #[test]
-    fn confirmations_shorten_the_wait_and_two_refusals_end_it() {
+    fn confirmations_and_two_refusals_shorten_timeout() {
         use Evidence::{Refused, Silent};
-        let wait =
-            |evidence, confirmers: &[_], others| case(evidence).wait(confirmers, WAITS, others).as_secs_f64();
+        let wait = |evidence, confirmers: &[_], others| {
+            new_suspicion(evidence).timeout(confirmers, TIMEOUTS, others).as_secs_f64()
+        };
         assert_eq!(wait(Silent, &[], 8), 4.0);
         assert!((wait(Silent, &[Silent], 8) - 2.107).abs() < 0.001);
         assert_eq!(wait(Silent, &[Silent, Silent], 8), 1.0);
@@ -206,22 +227,22 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_host_shortens_only_the_first_wait_of_a_suspicion_that_others_confirm() {
-        let mut case = Case { is_unreached: true, ..case(Evidence::Silent) };
-        let wait = |case: &Case, confirmers, others| {
-            case.wait(&vec![Evidence::Silent; confirmers], WAITS, others).as_millis()
+    fn connect_timeout_shortens_only_first_confirmed_timeout() {
+        let mut suspicion = Suspicion { connect_timed_out: true, ..new_suspicion(Evidence::Silent) };
+        let wait = |suspicion: &Suspicion, confirmers, others| {
+            suspicion.timeout(&vec![Evidence::Silent; confirmers], TIMEOUTS, others).as_millis()
         };
         let waits = [(2, 8), (1, 1), (1, 8), (0, 8), (0, 0)]
-            .map(|(confirmers, others)| wait(&case, confirmers, others));
+            .map(|(confirmers, others)| wait(&suspicion, confirmers, others));
         assert_eq!(waits, [500, 500, 2_107, 4_000, 1_000]);
-        case.begin(&View::of([]).facts());
-        assert_eq!(wait(&case, 2, 8), 1_000);
+        suspicion.restart(&ClusterFixture::of([]).context());
+        assert_eq!(wait(&suspicion, 2, 8), 1_000);
     }
 
     #[test]
-    fn a_verdict_is_put_off_three_times() {
-        let mut case = case(Evidence::Silent);
-        let tries: Vec<_> = (0..5).map(|_| case.try_put_off()).collect();
+    fn declaration_is_postponed_at_most_three_times() {
+        let mut suspicion = new_suspicion(Evidence::Silent);
+        let tries: Vec<_> = (0..5).map(|_| suspicion.try_postpone()).collect();
         assert_eq!(tries, [true, true, true, false, false]);
     }
 }

@@ -3,51 +3,51 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use crate::{
-    gossip::{peer::Peer, roster::Roster},
+    gossip::{peer::Peer, roster::MemberTable},
     node::NodeId,
 };
 
 /// Maximum number of concurrent confirmation probes, and of requesters remembered for each.
-const MAX_CHECKS: usize = 64;
+const MAX_CONFIRM_PROBES: usize = 64;
 
 /// A confirmation probe of one suspected member.
 #[derive(Debug)]
-pub(super) struct Check {
+pub(super) struct ConfirmProbe {
     pub(super) accused: Peer,
     pub(super) since: Instant,
     /// Nodes that requested the probe and will receive its result.
-    pub(super) askers: Vec<Peer>,
+    pub(super) requesters: Vec<Peer>,
 }
 
 /// The confirmation probes in progress.
 #[derive(Debug, Default)]
-pub(super) struct Checks {
-    running: BTreeMap<NodeId, Check>,
+pub(super) struct ConfirmProbes {
+    running: BTreeMap<NodeId, ConfirmProbe>,
 }
 
-impl Checks {
+impl ConfirmProbes {
     /// Starts a confirmation probe, or adds `asker` to the requesters of one already in progress. Returns true only if
     /// a new probe was started; none is started once the concurrency limit is reached.
     pub(super) fn try_begin(&mut self, accused: Peer, asker: Peer, now: Instant) -> bool {
         if let Some(check) = self.running.get_mut(&accused.id) {
-            check.askers.push(asker);
-            check.askers.truncate(MAX_CHECKS);
+            check.requesters.push(asker);
+            check.requesters.truncate(MAX_CONFIRM_PROBES);
             return false;
         }
-        let may = self.running.len() < MAX_CHECKS;
+        let may = self.running.len() < MAX_CONFIRM_PROBES;
         if may {
-            self.running.insert(accused.id, Check { accused, since: now, askers: vec![asker] });
+            self.running.insert(accused.id, ConfirmProbe { accused, since: now, requesters: vec![asker] });
         }
         may
     }
 
     /// Returns true if a message from the member has arrived since its confirmation probe started.
-    pub(super) fn is_answered(&self, id: &NodeId, roster: &Roster) -> bool {
-        roster.heard(id).zip(self.running.get(id)).is_some_and(|(heard, check)| heard.at >= check.since)
+    pub(super) fn is_answered(&self, id: &NodeId, members: &MemberTable) -> bool {
+        members.heard(id).zip(self.running.get(id)).is_some_and(|(heard, check)| heard.at >= check.since)
     }
 
     /// Removes and returns a member's confirmation probe.
-    pub(super) fn end(&mut self, id: &NodeId) -> Option<Check> {
+    pub(super) fn end(&mut self, id: &NodeId) -> Option<ConfirmProbe> {
         self.running.remove(id)
     }
 

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 /// The worst health score, at which a probe takes eight times as long. The Lifeguard paper and memberlist use the same
 /// limit.
-const WORST: u32 = 7;
+const MAX_SCORE: u32 = 7;
 
 /// This node's health score: zero when healthy, and higher with each sign of a local problem.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Health(u32);
+pub(super) struct LocalHealthScore(u32);
 
-impl Health {
+impl LocalHealthScore {
     /// Improves the score by one, after a probe was answered in time.
     pub(super) fn improve(&mut self) {
         self.0 = self.0.saturating_sub(1);
@@ -20,11 +20,11 @@ impl Health {
     /// Worsens the score by `signs`, the number of indications of a local problem: a failed probe with missing nacks, a
     /// suspicion against this node, or a timer that fired late.
     pub(super) fn worsen(&mut self, signs: u32) {
-        self.0 = self.0.saturating_add(signs).min(WORST);
+        self.0 = self.0.saturating_add(signs).min(MAX_SCORE);
     }
 
     /// Scales the timeout `wait` by the health score. A healthy node gets `wait` unchanged.
-    pub(super) fn stretch(self, wait: Duration) -> Duration {
+    pub(super) fn scale(self, wait: Duration) -> Duration {
         wait * (self.0 + 1)
     }
 }
@@ -34,16 +34,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sick_node_takes_up_to_eight_times_as_long_and_recovers() {
-        let mut health = Health::default();
+    fn poor_health_scales_timeouts_up_to_eightfold_and_recovers() {
+        let mut health = LocalHealthScore::default();
         let second = Duration::from_secs(1);
-        assert_eq!(health.stretch(second), second);
+        assert_eq!(health.scale(second), second);
         health.worsen(3);
-        assert_eq!(health.stretch(second), 4 * second);
+        assert_eq!(health.scale(second), 4 * second);
         health.worsen(100);
-        assert_eq!(health.stretch(second), 8 * second);
+        assert_eq!(health.scale(second), 8 * second);
         (0..7).for_each(|_| health.improve());
         health.improve();
-        assert_eq!(health, Health::default());
+        assert_eq!(health, LocalHealthScore::default());
     }
 }

@@ -9,17 +9,17 @@ use std::{
 use bytes::Bytes;
 use rand::{rngs::StdRng, seq::IteratorRandom as _};
 
-use super::health::Health;
+use super::health::LocalHealthScore;
 use crate::{
     gossip::{
-        action::{Action, Draft, Purpose, Question},
-        clock::{Tick, Wait},
-        facts::Facts,
+        action::{Action, DialPurpose, OutboundRequest, SwimMessage},
+        clock::{TimerDelay, TimerEvent},
+        facts::GossipContext,
         peer::Peer,
-        roster::Roster,
+        roster::MemberTable,
         rumours::Rumour,
         swim::{
-            foca_adapter::Sent,
+            foca_adapter::OutgoingMessage,
             message::{MessageType, SwimHeader},
             timer::SwimTimer,
         },
@@ -30,18 +30,18 @@ use crate::{
 };
 
 /// Number of members asked to probe an unresponsive target indirectly, as in SWIM.
-const HELPERS: usize = 3;
+const INDIRECT_PROBES: usize = 3;
 /// Number of round-trip times kept. The second largest of them approximates the 99th percentile.
-const REMEMBERED_ROUND_TRIPS: usize = 128;
+const MAX_RTT_SAMPLES: usize = 128;
 /// Minimum number of probes needed to estimate a round-trip percentile, or to conclude that packet loss has stopped.
-const ENOUGH: usize = 32;
+const MIN_SAMPLES: usize = 32;
 /// Allowance in the probe timeout for the scheduling delay of a healthy process in a virtual machine.
-const SLACK: Duration = Duration::from_millis(60);
+const SCHEDULING_SLACK: Duration = Duration::from_millis(60);
 /// Allowance for delay before a probe is retried over TCP and indirectly. It is small because a premature retry only
 /// costs a connection.
-const HASTE: Duration = Duration::from_millis(10);
+const RETRY_SLACK: Duration = Duration::from_millis(10);
 /// Maximum number of answered indirect probes remembered. Each is needed only for a fraction of a probe period.
-const REMEMBERED_RELAYS: usize = 128;
+const MAX_RELAYED: usize = 128;
 /// Fraction of the probe timeout after which an indirect prober sends its nack, so that the nack arrives in time.
 const NACK_AFTER: f64 = 0.8;
 /// Weight of a new sample in a member's smoothed round-trip time, as in TCP (RFC 6298).
@@ -66,7 +66,7 @@ struct Probe {
 
 /// Measurements of the network path to a member.
 #[derive(Debug, Clone, Copy, Default)]
-pub(in crate::gossip) struct Way {
+pub(in crate::gossip) struct PathStats {
     /// Smoothed round-trip time of UDP probes.
     pub(in crate::gossip) rtt: Option<Duration>,
     /// Path by which the last probe was answered: UDP, TCP or indirectly.
@@ -81,23 +81,23 @@ pub(super) struct Probes {
     recent: VecDeque<Duration>,
     /// The 99th percentile of the recent round-trip times.
     percentile: Duration,
-    ways: BTreeMap<NodeId, Way>,
+    paths: BTreeMap<NodeId, PathStats>,
     /// Number of further probes that must be answered over UDP before the network counts as loss-free again.
-    wary_for: usize,
+    loss_countdown: usize,
     /// Indirect probes, run for other nodes, that the target has answered and that therefore need no nack.
-    relayed: BTreeSet<Relayed>,
+    relayed: BTreeSet<RelayedProbe>,
 }
 
 /// An indirect probe run for another node, identified by its target and probe number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Relayed {
+struct RelayedProbe {
     target: NodeId,
     number: u8,
 }
 
 /// The result of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum SwimProbeOutcome {
     /// The target responded in time.
     Answered,
     /// No response arrived, either directly or indirectly.
@@ -118,11 +118,11 @@ pub(in crate::gossip) enum Transport {
 
 impl Probes {
     /// Starts tracking a new probe if the message that foca is about to send is a ping.
-    pub(super) fn note_sent(&mut self, sent: &Sent, roster: &Roster, now: Instant) {
+    pub(super) fn record_sent(&mut self, sent: &OutgoingMessage, members: &MemberTable, now: Instant) {
         if let MessageType::Ping(number) = sent.header.message {
             let ping = Bytes::copy_from_slice(&sent.bytes);
             let target = sent.to;
-            let known = roster.member_state(&target.id);
+            let known = members.member_state(&target.id);
             self.current = Some(Probe {
                 target,
                 incarnation: known.map_or(0, |known| known.incarnation),
@@ -137,7 +137,7 @@ impl Probes {
     }
 
     /// Records a message if it acknowledges the current probe. Returns the round-trip time for the first UDP ack only.
-    pub(super) fn note_answer(
+    pub(super) fn record_ack(
         &mut self,
         header: &SwimHeader,
         transport: Transport,
@@ -160,32 +160,32 @@ impl Probes {
         let best = probe.answered.map_or(reach, |known| known.min(reach));
         let first_datagram = best == Reach::Datagram && probe.answered != Some(Reach::Datagram);
         probe.answered = Some(best);
-        let way = self.ways.entry(probe.target.id).or_default();
+        let way = self.paths.entry(probe.target.id).or_default();
         way.reach = Some(best);
         let rtt = first_datagram.then(|| now.duration_since(probe.sent))?;
         way.rtt = Some(way.rtt.map_or(rtt, |old| old.mul_f64(1.0 - GAIN) + rtt.mul_f64(GAIN)));
-        self.remember(rtt);
+        self.record_rtt(rtt);
         Some(rtt)
     }
 
-    fn remember(&mut self, rtt: Duration) {
-        self.recent.truncate(REMEMBERED_ROUND_TRIPS - 1);
+    fn record_rtt(&mut self, rtt: Duration) {
+        self.recent.truncate(MAX_RTT_SAMPLES - 1);
         self.recent.push_front(rtt);
-        let greatest_two = |(most, next): (Duration, Duration), rtt: &Duration| {
-            if *rtt > most { (*rtt, most) } else { (most, next.max(*rtt)) }
+        let greatest_two = |(max, next): (Duration, Duration), rtt: &Duration| {
+            if *rtt > max { (*rtt, max) } else { (max, next.max(*rtt)) }
         };
         (_, self.percentile) = self.recent.iter().fold((Duration::ZERO, Duration::ZERO), greatest_two);
     }
 
     /// Counts a nack from an indirect prober, if it belongs to the current probe.
-    pub(super) fn note_nack(&mut self, number: u8) {
+    pub(super) fn record_nack(&mut self, number: u8) {
         if let Some(probe) = self.current.as_mut().filter(|probe| probe.number == number) {
             probe.nacks += 1;
         }
     }
 
     /// Returns the target and send time of the current probe, if it is still unanswered.
-    pub(super) fn open(&self) -> Option<(Peer, Instant)> {
+    pub(super) fn pending_target(&self) -> Option<(Peer, Instant)> {
         self.unanswered().map(|probe| (probe.target, probe.sent))
     }
 
@@ -195,35 +195,35 @@ impl Probes {
 
     /// Returns the current probe's target and incarnation, if the target has neither responded nor refuted a suspicion
     /// since the ping.
-    pub(super) fn silent(&self, facts: &Facts<'_>) -> Option<(Peer, u16)> {
+    pub(super) fn unresponsive_target(&self, context: &GossipContext<'_>) -> Option<(Peer, u16)> {
         let probe = self.unanswered()?;
-        let known = facts.roster.active_state(&probe.target)?;
+        let known = context.members.active_state(&probe.target)?;
         (known.incarnation == probe.incarnation).then_some((probe.target, probe.incarnation))
     }
 
     /// Returns the target and send time of the current probe, if it has been answered.
-    pub(super) fn reached(&self) -> Option<(NodeId, Instant)> {
+    pub(super) fn answered_target(&self) -> Option<(NodeId, Instant)> {
         let probe = self.current.as_ref().filter(|probe| probe.answered.is_some())?;
         Some((probe.target.id, probe.sent))
     }
 
     /// Records that a member cannot be reached by any path.
-    pub(super) fn note_unreached(&mut self, id: NodeId) {
-        self.ways.entry(id).or_default().reach = None;
+    pub(super) fn mark_unreachable(&mut self, id: NodeId) {
+        self.paths.entry(id).or_default().reach = None;
     }
 
     /// Retries an unanswered probe over TCP, and asks other members to probe the target indirectly. The TCP retry keeps
     /// UDP loss from causing a suspicion, and a refused connection shows that the process has exited.
-    pub(super) fn ask_otherwise(&mut self, facts: &Facts<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
+    pub(super) fn retry(&mut self, context: &GossipContext<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
         let Some(probe) = self.current.as_mut().filter(|probe| probe.answered.is_none()) else { return };
         let target = probe.target;
-        let question = Question::Repeated(probe.ping.to_vec());
-        out.push(Action::Ask { to: target.addr(), question, purpose: Purpose::Ping(target) });
-        let others = facts.engine.members().filter(|other| **other != target).copied();
-        for helper in others.sample(rng, HELPERS) {
+        let request = OutboundRequest::EncodedSwim(probe.ping.to_vec());
+        out.push(Action::Dial { to: target.addr(), question: request, purpose: DialPurpose::Ping(target) });
+        let others = context.swim.members().filter(|other| **other != target).copied();
+        for helper in others.sample(rng, INDIRECT_PROBES) {
             probe.helpers += 1;
             let message = MessageType::PingReq { target, probe_number: probe.number };
-            out.push(Action::Send(helper, Draft { message, updates: vec![], items: vec![] }));
+            out.push(Action::Send(helper, SwimMessage { message, updates: vec![], items: vec![] }));
         }
     }
 
@@ -231,89 +231,99 @@ impl Probes {
     /// reachable even if the target does not respond.
     pub(super) fn relay(&mut self, header: &SwimHeader, timing: &Timing, out: &mut Vec<Action>) {
         if let MessageType::PingReq { target, probe_number: number } = header.message {
-            let wait = self.wait(timing).mul_f64(NACK_AFTER);
-            self.relayed.remove(&Relayed { target: target.id, number });
-            let tick = Tick::Nack { asker: header.src, target: target.id, number };
-            out.push(Action::After(Wait::Exactly(wait), tick));
+            let wait = self.timeout(timing).mul_f64(NACK_AFTER);
+            self.relayed.remove(&RelayedProbe { target: target.id, number });
+            let tick = TimerEvent::Nack { asker: header.src, target: target.id, number };
+            out.push(Action::ScheduleAfter(TimerDelay::Exactly(wait), tick));
         }
         if let MessageType::IndirectAck { probe_number: number, .. } = header.message {
-            if self.relayed.len() >= REMEMBERED_RELAYS {
+            if self.relayed.len() >= MAX_RELAYED {
                 self.relayed.clear();
             }
-            self.relayed.insert(Relayed { target: header.src.id, number });
+            self.relayed.insert(RelayedProbe { target: header.src.id, number });
         }
     }
 
     /// Sends a nack to the node that requested an indirect probe, unless the target has responded.
-    pub(super) fn tell_nack(&mut self, asker: Peer, target: NodeId, number: u8, out: &mut Vec<Action>) {
-        if !self.relayed.remove(&Relayed { target, number }) {
-            out.push(Action::Send(asker, Draft::item(Rumour::Nack(number).encode())));
+    pub(super) fn send_nack(&mut self, asker: Peer, target: NodeId, number: u8, out: &mut Vec<Action>) {
+        if !self.relayed.remove(&RelayedProbe { target, number }) {
+            out.push(Action::Send(asker, SwimMessage::item(Rumour::Nack(number).encode())));
         }
     }
 
     /// Ends the current probe, if there is one, and returns its result.
-    pub(super) fn end(&mut self) -> Option<Outcome> {
+    pub(super) fn end(&mut self) -> Option<SwimProbeOutcome> {
         let probe = self.current.take()?;
         if let Some(reach) = probe.answered {
-            self.wary_for = if reach == Reach::Datagram { self.wary_for.saturating_sub(1) } else { ENOUGH };
-            return Some(Outcome::Answered);
+            self.loss_countdown =
+                if reach == Reach::Datagram { self.loss_countdown.saturating_sub(1) } else { MIN_SAMPLES };
+            return Some(SwimProbeOutcome::Answered);
         }
         let silent = (probe.helpers > 0).then(|| probe.helpers.saturating_sub(probe.nacks));
-        Some(Outcome::Failed { silent_helpers: silent })
+        Some(SwimProbeOutcome::Failed { silent_helpers: silent })
     }
 
     /// Returns the probe response timeout: the timing profile's value until enough round trips have been measured, then
     /// their 99th percentile plus a scheduling allowance.
-    pub(super) fn wait(&self, timing: &Timing) -> Duration {
-        if self.recent.len() < ENOUGH {
+    pub(super) fn timeout(&self, timing: &Timing) -> Duration {
+        if self.recent.len() < MIN_SAMPLES {
             return timing.probe_rtt;
         }
-        (self.percentile + SLACK).min(timing.probe_rtt * 8)
+        (self.percentile + SCHEDULING_SLACK).min(timing.probe_rtt * 8)
     }
 
     /// Returns the delay before an unanswered probe is retried over TCP and indirectly. It can be short, because a
     /// retry raises no suspicion by itself and quickly reveals whether the process has exited.
-    fn wait_to_ask_otherwise(&self, timing: &Timing) -> Duration {
-        let usual =
-            if self.recent.len() < ENOUGH { timing.probe_rtt / 3 } else { self.percentile * 2 + HASTE };
-        usual.min(self.wait(timing))
+    fn retry_delay(&self, timing: &Timing) -> Duration {
+        let usual = if self.recent.len() < MIN_SAMPLES {
+            timing.probe_rtt / 3
+        } else {
+            self.percentile * 2 + RETRY_SLACK
+        };
+        usual.min(self.timeout(timing))
     }
 
     /// Returns the actual delay for a timer that foca requested after `wait`, adjusted for measured round-trip times
     /// and local health.
-    pub(super) fn pace(&self, timer: &SwimTimer, wait: Duration, health: Health, timing: &Timing) -> Wait {
+    pub(super) fn timer_delay(
+        &self,
+        timer: &SwimTimer,
+        wait: Duration,
+        health: LocalHealthScore,
+        timing: &Timing,
+    ) -> TimerDelay {
         match timer {
-            SwimTimer::AckTimeout { .. } => Wait::Exactly(health.stretch(self.wait_to_ask_otherwise(timing))),
+            SwimTimer::AckTimeout { .. } => TimerDelay::Exactly(health.scale(self.retry_delay(timing))),
             SwimTimer::NextProbe { .. } if !wait.is_zero() => {
                 // Leave room for the direct probe's timeout and two more for the indirect probe.
-                let period = timing.probe_period.max(self.wait(timing) * 3);
-                Wait::About(health.stretch(period))
+                let period = timing.probe_period.max(self.timeout(timing) * 3);
+                TimerDelay::NarrowJitter(health.scale(period))
             }
-            SwimTimer::Gossip { .. } => Wait::About(wait),
-            SwimTimer::NextProbe { .. } => Wait::Exactly(wait),
+            SwimTimer::Gossip { .. } => TimerDelay::NarrowJitter(wait),
+            SwimTimer::NextProbe { .. } => TimerDelay::Exactly(wait),
         }
     }
 
     /// Returns true if a recent probe was answered only over TCP or indirectly, which indicates UDP loss.
     pub(super) fn sees_loss(&self) -> bool {
-        self.wary_for > 0
+        self.loss_countdown > 0
     }
 
     /// Returns a member's round-trip time and the path by which it last answered a probe.
-    pub(super) fn way(&self, id: &NodeId) -> Way {
-        self.ways.get(id).copied().unwrap_or_default()
+    pub(super) fn path_stats(&self, id: &NodeId) -> PathStats {
+        self.paths.get(id).copied().unwrap_or_default()
     }
 
     /// Drops the path measurements of nodes that are no longer known.
     pub(super) fn retain(&mut self, known: impl Fn(&NodeId) -> bool) {
-        self.ways.retain(|id, _| known(id));
+        self.paths.retain(|id, _| known(id));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{gossip::fixture::View, node::Epoch};
+    use crate::{gossip::fixture::ClusterFixture, node::Epoch};
 
     fn peer(last: u8) -> Peer {
         let id = NodeId::try_from([last; 16]).unwrap();
@@ -321,9 +331,9 @@ mod tests {
     }
 
     /// Builds a ping to member 1 with the given probe number.
-    fn ping(number: u8) -> Sent {
+    fn ping(number: u8) -> OutgoingMessage {
         let header = SwimHeader { dst: peer(1), ..header(9, MessageType::Ping(number)) };
-        Sent { to: peer(1), header, bytes: b"ping".to_vec(), refutes: false }
+        OutgoingMessage { to: peer(1), header, bytes: b"ping".to_vec(), refutes: false }
     }
 
     fn header(src: u8, message: MessageType) -> SwimHeader {
@@ -331,54 +341,57 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_follows_the_round_trips_once_there_are_enough() {
+    fn timeout_follows_round_trip_times_after_enough_samples() {
         #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
         let mut now = Instant::now();
         let mut probes = Probes::default();
         let timing = Timing::LAN;
         for number in 0..40 {
-            probes.note_sent(&ping(number), &View::of([]).roster, now);
+            probes.record_sent(&ping(number), &ClusterFixture::of([]).members, now);
             now += Duration::from_millis(5);
-            probes.note_answer(&header(1, MessageType::Ack(number)), Transport::Datagram, now);
-            assert_eq!(probes.end(), Some(Outcome::Answered));
-            let wait = probes.wait(&timing);
-            let enough = usize::from(number) + 1 >= ENOUGH;
-            assert_eq!(wait, if enough { SLACK + Duration::from_millis(5) } else { timing.probe_rtt });
+            probes.record_ack(&header(1, MessageType::Ack(number)), Transport::Datagram, now);
+            assert_eq!(probes.end(), Some(SwimProbeOutcome::Answered));
+            let wait = probes.timeout(&timing);
+            let enough = usize::from(number) + 1 >= MIN_SAMPLES;
+            assert_eq!(
+                wait,
+                if enough { SCHEDULING_SLACK + Duration::from_millis(5) } else { timing.probe_rtt }
+            );
         }
-        assert_eq!(probes.way(&peer(1).id).rtt, Some(Duration::from_millis(5)));
+        assert_eq!(probes.path_stats(&peer(1).id).rtt, Some(Duration::from_millis(5)));
     }
 
     #[test]
-    fn only_an_answer_to_this_probe_counts_and_a_datagram_is_the_best() {
+    fn only_matching_ack_counts_and_udp_path_is_preferred() {
         #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
         let now = Instant::now();
         let mut probes = Probes::default();
-        probes.note_sent(&ping(3), &View::of([]).roster, now);
+        probes.record_sent(&ping(3), &ClusterFixture::of([]).members, now);
         for (from, message) in [(1, MessageType::Ack(2)), (2, MessageType::Ack(3))] {
-            probes.note_answer(&header(from, message), Transport::Datagram, now);
-            assert_eq!(probes.open(), Some((peer(1), now)));
+            probes.record_ack(&header(from, message), Transport::Datagram, now);
+            assert_eq!(probes.pending_target(), Some((peer(1), now)));
         }
-        probes.note_answer(&header(1, MessageType::Ack(3)), Transport::Stream, now);
-        assert_eq!(probes.way(&peer(1).id).reach, Some(Reach::Stream));
-        probes.note_answer(&header(1, MessageType::Ack(3)), Transport::Datagram, now);
-        assert_eq!(probes.way(&peer(1).id).reach, Some(Reach::Datagram));
-        assert_eq!(probes.open(), None);
+        probes.record_ack(&header(1, MessageType::Ack(3)), Transport::Stream, now);
+        assert_eq!(probes.path_stats(&peer(1).id).reach, Some(Reach::Stream));
+        probes.record_ack(&header(1, MessageType::Ack(3)), Transport::Datagram, now);
+        assert_eq!(probes.path_stats(&peer(1).id).reach, Some(Reach::Datagram));
+        assert_eq!(probes.pending_target(), None);
     }
 
     #[test]
-    fn helpers_that_are_silent_count_against_this_node() {
+    fn failed_probe_counts_missing_nacks() {
         #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
         let now = Instant::now();
         let mut probes = Probes::default();
-        probes.note_sent(&ping(3), &View::of([]).roster, now);
+        probes.record_sent(&ping(3), &ClusterFixture::of([]).members, now);
         let mut out = vec![];
-        probes.ask_otherwise(
-            &View::of([2, 3, 4, 5]).facts(),
+        probes.retry(
+            &ClusterFixture::of([2, 3, 4, 5]).context(),
             &mut rand::SeedableRng::seed_from_u64(1),
             &mut out,
         );
-        assert_eq!(out.len(), 1 + HELPERS);
-        probes.note_nack(3);
-        assert_eq!(probes.end(), Some(Outcome::Failed { silent_helpers: Some(2) }));
+        assert_eq!(out.len(), 1 + INDIRECT_PROBES);
+        probes.record_nack(3);
+        assert_eq!(probes.end(), Some(SwimProbeOutcome::Failed { silent_helpers: Some(2) }));
     }
 }

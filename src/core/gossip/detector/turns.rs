@@ -10,59 +10,66 @@
 use std::time::{Duration, Instant};
 
 use crate::gossip::{
-    clock::{Clock, Tick},
-    facts::Facts,
+    clock::{GossipTimers, TimerEvent},
+    facts::GossipContext,
     peer::Peer,
 };
 
 /// Returns the member that this node should probe in the current period, or `None` if it is alone.
-pub(in crate::gossip) fn turn(facts: &Facts<'_>) -> Option<Peer> {
-    let me = facts.me().id;
-    let others = || facts.roster.active().filter(|other| other.id != me);
+pub(in crate::gossip) fn probe_target(context: &GossipContext<'_>) -> Option<Peer> {
+    let me = context.me().id;
+    let others = || context.members.active().filter(|other| other.id != me);
     let (count, before) =
         others().fold((0, 0), |(count, before), other| (count + 1, before + usize::from(other.id < me)));
-    others().nth(place(before, period(facts, facts.now), count)?)
+    others().nth(target_index(before, period(context, context.now), count)?)
 }
 
 /// Returns the index of the probe target among the other members, sorted by id. `before` is the number of members whose
 /// id is lower than this node's.
-fn place(before: usize, period: u128, others: usize) -> Option<usize> {
+fn target_index(before: usize, period: u128, others: usize) -> Option<usize> {
     let passed = period.checked_rem(u128::try_from(others).ok()?)?;
     Some((before + usize::try_from(passed).ok()?) % others)
 }
 
 /// Returns the number of whole probe periods between the Unix epoch and `at`.
-fn period(facts: &Facts<'_>, at: Instant) -> u128 {
-    facts.horizon.since_1970(at).as_nanos() / facts.timing.probe_period.as_nanos().max(1)
+fn period(context: &GossipContext<'_>, at: Instant) -> u128 {
+    context.epoch_limit.unix_time(at).as_nanos() / context.timing.probe_period.as_nanos().max(1)
 }
 
 /// Returns true if this node's last probe was answered and was sent in an earlier period. `answered` is that probe's
 /// send time.
-pub(super) fn is_due(answered: Option<Instant>, facts: &Facts<'_>) -> bool {
-    answered.is_some_and(|last| period(facts, last) < period(facts, facts.now))
+pub(super) fn is_due(answered: Option<Instant>, context: &GossipContext<'_>) -> bool {
+    answered.is_some_and(|last| period(context, last) < period(context, context.now))
 }
 
 /// Reschedules the probe timer for the next period, after a probe was answered with the given round-trip time.
-pub(in crate::gossip) fn plan_rest(clock: &mut Clock, round_trip: Duration, facts: &Facts<'_>) {
-    let (next, spread) = (facts.now + rest(facts, round_trip), facts.timing.probe_period / 2);
-    let is_probe = |tick: &Tick| facts.engine.is_probe(tick);
+pub(in crate::gossip) fn schedule_next_probe(
+    clock: &mut GossipTimers,
+    round_trip: Duration,
+    context: &GossipContext<'_>,
+) {
+    let (next, spread) =
+        (context.now + delay_to_next_probe(context, round_trip), context.timing.probe_period / 2);
+    let is_probe = |tick: &TimerEvent| context.swim.is_probe(tick);
     // Undo any stretching of the period caused by a slow response: slow samples age out only as fast as new ones
     // arrive.
-    if round_trip <= facts.timing.probe_rtt {
-        clock.hasten(is_probe, next);
+    if round_trip <= context.timing.probe_rtt {
+        clock.bring_forward(is_probe, next);
     }
-    clock.put_off(is_probe, next, spread);
+    clock.postpone(is_probe, next, spread);
     // While no member has failed, run the check for missing members now, to save it a separate wake-up.
-    if clock.is_due_by(&Tick::Heal, next + spread) && facts.roster.failed(facts.me().id).next().is_none() {
-        clock.hasten(|tick| *tick == Tick::Heal, facts.now);
+    if clock.is_due_by(&TimerEvent::Heal, next + spread)
+        && context.members.failed(context.me().id).next().is_none()
+    {
+        clock.bring_forward(|tick| *tick == TimerEvent::Heal, context.now);
     }
 }
 
 /// Returns the delay from an answered probe until the middle of the next period, when this node probes even if it has
 /// not been probed itself. Aiming at the middle tolerates clock skew in either direction.
-fn rest(facts: &Facts<'_>, round_trip: Duration) -> Duration {
-    let length = facts.timing.probe_period;
-    let asked = facts.horizon.since_1970(facts.now).saturating_sub(round_trip);
+fn delay_to_next_probe(context: &GossipContext<'_>, round_trip: Duration) -> Duration {
+    let length = context.timing.probe_period;
+    let asked = context.epoch_limit.unix_time(context.now).saturating_sub(round_trip);
     let passed = asked.as_nanos() % length.as_nanos().max(1);
     let passed = Duration::from_nanos(u64::try_from(passed).unwrap_or(u64::MAX));
     (length * 3 / 2).saturating_sub(passed + round_trip)
@@ -71,21 +78,21 @@ fn rest(facts: &Facts<'_>, round_trip: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gossip::fixture::{View, peer};
+    use crate::gossip::fixture::{ClusterFixture, peer};
 
     #[test]
-    fn each_other_member_has_its_turn_once_in_a_round() {
-        let mut view = View::of(2..=9);
+    fn each_other_member_is_probed_once_per_round() {
+        let mut view = ClusterFixture::of(2..=9);
         let mut next = || {
-            view.wait(view.timing.probe_period);
-            turn(&view.facts()).unwrap()
+            view.advance(view.timing.probe_period);
+            probe_target(&view.context()).unwrap()
         };
         let round: Vec<_> = (0..8).map(|_| next()).collect();
         let mut all: Vec<_> = round.iter().map(|peer| peer.id).collect();
         all.sort_unstable();
         assert_eq!(all, (2..=9).map(|number| peer(number).id).collect::<Vec<_>>());
         assert_eq!(next(), round[0]);
-        assert_eq!(turn(&View::of([]).facts()), None);
+        assert_eq!(probe_target(&ClusterFixture::of([]).context()), None);
     }
 
     #[test]
@@ -93,7 +100,7 @@ mod tests {
         for count in 2..20 {
             for passed in 0..30 {
                 let probed = |me: usize| {
-                    let at = place(me, passed, count - 1).unwrap();
+                    let at = target_index(me, passed, count - 1).unwrap();
                     at + usize::from(at >= me)
                 };
                 let mut all: Vec<_> = (0..count).map(probed).collect();
@@ -104,17 +111,17 @@ mod tests {
     }
 
     #[test]
-    fn a_node_probes_once_in_a_period_and_by_itself_from_the_middle_of_the_next_on() {
-        let mut view = View::of([2]);
+    fn probes_once_per_period_with_fallback_in_middle_of_next() {
+        let mut view = ClusterFixture::of([2]);
         let (period, round_trip) = (view.timing.probe_period, view.timing.probe_period / 10);
-        view.wait(period * 8 / 10);
+        view.advance(period * 8 / 10);
         let probed = view.now;
-        view.wait(round_trip);
-        assert!(!is_due(Some(probed), &view.facts()) && !is_due(None, &view.facts()));
-        assert_eq!(rest(&view.facts(), round_trip), period * 6 / 10);
-        view.wait(round_trip);
-        assert!(is_due(Some(probed), &view.facts()));
+        view.advance(round_trip);
+        assert!(!is_due(Some(probed), &view.context()) && !is_due(None, &view.context()));
+        assert_eq!(delay_to_next_probe(&view.context(), round_trip), period * 6 / 10);
+        view.advance(round_trip);
+        assert!(is_due(Some(probed), &view.context()));
         // The answer may come in the next period.
-        assert_eq!(rest(&view.facts(), round_trip * 2), period / 2);
+        assert_eq!(delay_to_next_probe(&view.context(), round_trip * 2), period / 2);
     }
 }

@@ -8,10 +8,10 @@ use zeroize::Zeroizing;
 
 use crate::{
     gossip::{
-        Gossip, NoAnswer, Record, Settings, Timing,
+        DialError, Gossip, Record, Settings, Timing,
         fixture::{peer, start},
     },
-    membership::{FoundingNews, Metadata},
+    membership::{BootstrapSummary, Metadata},
     node::{Epoch, Role},
     signing::fixture::key,
     wire::{self, Encryption, Key, Keyring, Kind},
@@ -43,7 +43,7 @@ fn agent(number: u8, cluster: &str, secret: Option<u8>, now: Instant) -> Gossip 
         expect: None,
         endpoints: [].into(),
         tags: [].into(),
-        founding: FoundingNews::default(),
+        founding: BootstrapSummary::default(),
     };
     let settings = Settings {
         cluster: cluster.parse().unwrap(),
@@ -71,13 +71,13 @@ fn holds(secret: Option<u8>, occupants: [Occupant; 2], mutant: Option<Mutant>) -
             let reply = match occupant {
                 Occupant::Agent(name, secret) => agent(2, name, secret, now)
                     .handle_request(peer(1).addr(), &mut dial.frame.to_vec(), now)
-                    .ok_or(NoAnswer::Closed),
-                Occupant::Closes => Err(NoAnswer::Closed),
-                Occupant::Down => Err(NoAnswer::Refused),
+                    .ok_or(DialError::Closed),
+                Occupant::Closes => Err(DialError::Closed),
+                Occupant::Down => Err(DialError::Refused),
                 Occupant::PlainRefusal => Ok(wire::seal(&"green".parse().unwrap(), Kind::Refusal, &[])),
             };
             let is_mutated = mutant.is_some_and(|mutant| match mutant {
-                Mutant::ClosedMeansOtherCluster => reply == Err(NoAnswer::Closed),
+                Mutant::ClosedMeansOtherCluster => reply == Err(DialError::Closed),
                 Mutant::TrustsPlainRefusal => occupant == Occupant::PlainRefusal,
                 Mutant::KeepsFinding => local.has_answered(seed),
             });
@@ -108,7 +108,7 @@ fn violation(mutant: Option<Mutant>) -> Option<(Option<u8>, [Occupant; 2])> {
 }
 
 #[test]
-fn only_a_proven_other_cluster_stops_counting() {
+fn seed_is_discounted_only_if_proven_to_be_in_another_cluster() {
     assert_eq!(violation(None), None);
 }
 

@@ -6,19 +6,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{bootstrap::protocols::Mismatch, gossip::facts::Facts};
+use crate::{bootstrap::protocols::PeerProtocolMismatch, gossip::facts::GossipContext};
 
 /// Time for which an incompatible peer that is not a seed is remembered after its last contact. It covers a restart of that agent.
-const UNLISTED_FOR: Duration = Duration::from_secs(60);
+const NON_SEED_TTL: Duration = Duration::from_secs(60);
 /// Number of recorded incompatible peers at which only seeds are still added. One is enough to prevent a bootstrap.
-const MAX_UNLISTED: usize = 64;
+const MAX_NON_SEEDS: usize = 64;
 
 /// The results of protocol checks.
 #[derive(Debug, Default)]
-pub(super) struct Findings {
+pub(super) struct ProtocolChecks {
     /// Incompatible peers and the time of their last contact. A seed stays here while it is down, because upgrading it means
     /// stopping it, and its cluster keeps running meanwhile.
-    incompatible: BTreeMap<SocketAddr, (Mismatch, Instant)>,
+    incompatible: BTreeMap<SocketAddr, (PeerProtocolMismatch, Instant)>,
     /// Time at which the latest dial of each seed ended, with or without a response.
     dialled: BTreeMap<SocketAddr, Instant>,
     /// Seeds whose next dial the bootstrap is waiting for.
@@ -27,16 +27,16 @@ pub(super) struct Findings {
     has_changed: bool,
 }
 
-impl Findings {
+impl ProtocolChecks {
     /// Records that the agent at `addr` is incompatible, and logs it the first time.
-    pub(super) fn note_mismatch(
+    pub(super) fn record_mismatch(
         &mut self,
         addr: SocketAddr,
-        mismatch: Mismatch,
+        mismatch: PeerProtocolMismatch,
         is_seed: bool,
         now: Instant,
     ) {
-        if !is_seed && self.incompatible.len() >= MAX_UNLISTED && !self.incompatible.contains_key(&addr) {
+        if !is_seed && self.incompatible.len() >= MAX_NON_SEEDS && !self.incompatible.contains_key(&addr) {
             return;
         }
         if self.incompatible.insert(addr, (mismatch, now)).is_none_or(|(known, _)| known != mismatch) {
@@ -58,23 +58,23 @@ impl Findings {
     }
 
     /// Withdraws the findings about peers that have since become members, and those that have expired.
-    pub(super) fn expire(&mut self, seeds: &BTreeSet<SocketAddr>, facts: &Facts<'_>) {
+    pub(super) fn expire(&mut self, seeds: &BTreeSet<SocketAddr>, context: &GossipContext<'_>) {
         let before = self.incompatible.len();
         if before == 0 {
             return;
         }
-        for peer in facts.engine.members() {
+        for peer in context.swim.members() {
             let found = self.incompatible.get(&peer.addr());
-            if found.is_some_and(|(_, at)| facts.roster.was_heard_since(&peer.id, *at)) {
+            if found.is_some_and(|(_, at)| context.members.was_heard_since(&peer.id, *at)) {
                 self.incompatible.remove(&peer.addr());
             }
         }
-        self.incompatible.retain(|addr, (_, at)| seeds.contains(addr) || facts.now < *at + UNLISTED_FOR);
+        self.incompatible.retain(|addr, (_, at)| seeds.contains(addr) || context.now < *at + NON_SEED_TTL);
         self.has_changed |= self.incompatible.len() != before;
     }
 
     /// Records that a dial of a seed has ended.
-    pub(super) fn note_dialled(&mut self, seed: SocketAddr, now: Instant) {
+    pub(super) fn record_dial(&mut self, seed: SocketAddr, now: Instant) {
         self.dialled.insert(seed, now);
         self.has_changed |= self.awaited.remove(&seed);
     }
@@ -92,7 +92,7 @@ impl Findings {
         self.awaited.clone()
     }
 
-    pub(super) fn incompatible(&self) -> impl Iterator<Item = (SocketAddr, Mismatch)> {
+    pub(super) fn incompatible(&self) -> impl Iterator<Item = (SocketAddr, PeerProtocolMismatch)> {
         self.incompatible.iter().map(|(addr, (mismatch, _))| (*addr, *mismatch))
     }
 

@@ -9,7 +9,7 @@ use litemap::LiteMap;
 
 use crate::{
     gossip::{
-        peer::{Peer, Place},
+        peer::{Peer, PeerSlot},
         record::Stamp,
         state::{self, EntryHash},
     },
@@ -19,12 +19,12 @@ use crate::{
 
 /// Time within which all nodes learn that a member has failed or left. Two departure times closer than this are treated
 /// as the same.
-const TOLD_WITHIN: Duration = Duration::from_secs(5);
+const PROPAGATION_TIME: Duration = Duration::from_secs(5);
 
 /// Table of members, by id.
 #[derive(Debug)]
-pub(super) struct Entries {
-    table: LiteMap<NodeId, Entry>,
+pub(super) struct MemberEntries {
+    table: LiteMap<NodeId, MemberTableEntry>,
     /// XOR of the hashes of all entries.
     digest: EntryHash,
     /// Version of the view, incremented on each change that is visible to readers.
@@ -35,8 +35,8 @@ pub(super) struct Entries {
 
 /// One member's entry, without its id. Kept small because every node stores one per member, in clusters of 10,000.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Entry {
-    pub(super) place: Place,
+pub(super) struct MemberTableEntry {
+    pub(super) slot: PeerSlot,
     pub(super) status: MemberStatus,
     pub(super) incarnation: u16,
     pub(super) degraded: bool,
@@ -48,16 +48,16 @@ pub(super) struct Entry {
 
 /// A member's state before and after a change.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::gossip) struct Change {
-    pub(in crate::gossip) before: Sight,
-    pub(in crate::gossip) after: Sight,
+pub(in crate::gossip) struct MemberTransition {
+    pub(in crate::gossip) before: MemberSnapshot,
+    pub(in crate::gossip) after: MemberSnapshot,
 }
 
 /// The result of synchronising the roster with foca.
 #[derive(Debug, Default)]
-pub(in crate::gossip) struct Refreshed {
+pub(in crate::gossip) struct RefreshResult {
     /// Changes to members that were already known.
-    pub(in crate::gossip) changes: Vec<Change>,
+    pub(in crate::gossip) changes: Vec<MemberTransition>,
     /// Nodes that foca has removed from its member table.
     pub(in crate::gossip) gone: Vec<NodeId>,
     /// Number of entries that were added, removed, or changed in generation or status.
@@ -66,7 +66,7 @@ pub(in crate::gossip) struct Refreshed {
 
 /// A snapshot of one member's state.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::gossip) struct Sight {
+pub(in crate::gossip) struct MemberSnapshot {
     pub(in crate::gossip) peer: Peer,
     pub(in crate::gossip) status: MemberStatus,
     pub(in crate::gossip) incarnation: u16,
@@ -74,58 +74,59 @@ pub(in crate::gossip) struct Sight {
     pub(in crate::gossip) since: Instant,
 }
 
-impl Entry {
-    fn new(sight: &Sight) -> Self {
-        let Sight { peer: Peer { place, .. }, status, incarnation, since } = *sight;
-        Self { place, status, incarnation, degraded: false, since, hash: 0 }
+impl MemberTableEntry {
+    fn new(sight: &MemberSnapshot) -> Self {
+        let MemberSnapshot { peer: Peer { slot: place, .. }, status, incarnation, since } = *sight;
+        Self { slot: place, status, incarnation, degraded: false, since, hash: 0 }
     }
 
-    pub(super) fn sight(&self, id: NodeId) -> Sight {
-        let Self { place, status, incarnation, since, .. } = *self;
-        Sight { peer: place.of(id), status, incarnation, since }
+    pub(super) fn snapshot(&self, id: NodeId) -> MemberSnapshot {
+        let Self { slot: place, status, incarnation, since, .. } = *self;
+        MemberSnapshot { peer: place.with_id(id), status, incarnation, since }
     }
 }
 
-impl Entries {
+impl MemberEntries {
     /// Creates an empty table.
     pub(super) fn new() -> Self {
         Self { table: LiteMap::new_vec(), digest: 0, index: 0, changes: BTreeSet::new() }
     }
 
     /// Inserts entries for members that are not in the table yet.
-    pub(super) fn enter_new(&mut self, new: &[&Sight]) {
-        insert_all(&mut self.table, new.iter().map(|sight| (sight.peer.id, Entry::new(sight))));
+    pub(super) fn insert_new(&mut self, new: &[&MemberSnapshot]) {
+        insert_all(&mut self.table, new.iter().map(|sight| (sight.peer.id, MemberTableEntry::new(sight))));
     }
 
     /// Updates an existing entry. Returns the change and whether the generation or status differs (rather than just the
     /// incarnation), or `None` if nothing changed.
-    pub(super) fn update(&mut self, seen: &Sight) -> Option<(Change, bool)> {
+    pub(super) fn update(&mut self, seen: &MemberSnapshot) -> Option<(MemberTransition, bool)> {
         let id = seen.peer.id;
         let entry = self.table.get_mut(&id)?;
-        let before = entry.sight(id);
+        let before = entry.snapshot(id);
         let same_status = before.status == seen.status && before.peer.epoch() == seen.peer.epoch();
         let same = same_status && before.peer == seen.peer;
         if same && before.incarnation == seen.incarnation {
             return None;
         }
         let since = if same_status { before.since } else { seen.since };
-        let after = Sight { since, ..*seen };
-        *entry = Entry { degraded: entry.degraded, hash: entry.hash, ..Entry::new(&after) };
-        Some((Change { before, after }, !same))
+        let after = MemberSnapshot { since, ..*seen };
+        *entry =
+            MemberTableEntry { degraded: entry.degraded, hash: entry.hash, ..MemberTableEntry::new(&after) };
+        Some((MemberTransition { before, after }, !same))
     }
 
     /// Returns when this generation of a member failed or left, or `None` if it is active or not in the table.
-    pub(super) fn away_since(&self, life: &Peer) -> Option<Instant> {
+    pub(super) fn absent_since(&self, life: &Peer) -> Option<Instant> {
         let entry = self.table.get(&life.id).filter(|entry| !entry.status.is_active());
-        entry.filter(|entry| entry.place.of(life.id) == *life).map(|entry| entry.since)
+        entry.filter(|entry| entry.slot.with_id(life.id) == *life).map(|entry| entry.since)
     }
 
     /// Backdates the time at which a member failed or left, if `since` is significantly earlier. Returns the member's
     /// current generation if the time was changed.
-    pub(super) fn note_away(&mut self, id: NodeId, since: Instant) -> Option<Peer> {
+    pub(super) fn backdate_absence(&mut self, id: NodeId, since: Instant) -> Option<Peer> {
         let entry = self.table.get_mut(&id).filter(|entry| !entry.status.is_active())?;
-        (since + TOLD_WITHIN < entry.since).then(|| entry.since = since)?;
-        Some(entry.place.of(id))
+        (since + PROPAGATION_TIME < entry.since).then(|| entry.since = since)?;
+        Some(entry.slot.with_id(id))
     }
 
     /// Sets or clears a member's degraded flag. Returns true if the flag changed.
@@ -136,11 +137,11 @@ impl Entries {
 
     /// Records a visible change to a member, and updates the view's version and digest. `stamp` is the version of the
     /// member's metadata.
-    pub(super) fn note_change(&mut self, id: NodeId, stamp: Option<Stamp>) {
+    pub(super) fn record_change(&mut self, id: NodeId, stamp: Option<Stamp>) {
         self.changes.insert(id);
         self.index += 1;
         if let Some(entry) = self.table.get_mut(&id) {
-            let hash = state::entry_hash(&entry.place.of(id), entry.status.is_active(), stamp);
+            let hash = state::entry_hash(&entry.slot.with_id(id), entry.status.is_active(), stamp);
             self.digest ^= std::mem::replace(&mut entry.hash, hash) ^ hash;
         }
     }
@@ -148,16 +149,16 @@ impl Entries {
     /// Removes a member's entry.
     pub(super) fn remove(&mut self, id: NodeId) {
         self.digest ^= self.table.remove(&id).map_or(0, |entry| entry.hash);
-        self.note_change(id, None);
+        self.record_change(id, None);
     }
 
     /// Returns a member's entry.
-    pub(super) fn get(&self, id: &NodeId) -> Option<&Entry> {
+    pub(super) fn get(&self, id: &NodeId) -> Option<&MemberTableEntry> {
         self.table.get(id)
     }
 
     /// Returns all entries in id order.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&NodeId, &Entry)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&NodeId, &MemberTableEntry)> {
         self.table.iter()
     }
 

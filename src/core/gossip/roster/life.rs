@@ -6,19 +6,19 @@ use crate::gossip::peer::Peer;
 
 /// The last message received directly from a node.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::gossip) struct Heard {
+pub(in crate::gossip) struct LastContact {
     pub(in crate::gossip) at: Instant,
     /// Generation of the node that sent the message.
-    pub(in crate::gossip) life: Peer,
+    pub(in crate::gossip) peer: Peer,
 }
 
 /// The liveness state of one generation of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::gossip) enum Life {
+pub(in crate::gossip) enum MemberLiveness {
     /// The node is not a member.
     Unknown,
     /// The node is a member, but under a different generation or address.
-    Other,
+    OtherGeneration,
     /// The member is alive, with no known suspicion against it.
     Alive {
         /// The member's current incarnation.
@@ -37,7 +37,7 @@ pub(in crate::gossip) enum Life {
     Left,
 }
 
-impl Life {
+impl MemberLiveness {
     /// Returns true if the member is alive or suspect.
     pub(in crate::gossip) fn is_active(self) -> bool {
         matches!(self, Self::Alive { .. } | Self::Suspect { .. })
@@ -58,7 +58,7 @@ impl Life {
     }
 
     /// Returns true if the member has failed or left.
-    pub(in crate::gossip) fn is_over(self) -> bool {
+    pub(in crate::gossip) fn is_down(self) -> bool {
         matches!(self, Self::Failed | Self::Left)
     }
 }

@@ -7,16 +7,16 @@ use crate::gossip::record::Record;
 const MAX_BYTES: usize = 6 << 20;
 /// Overhead in bytes of each entry in the encoded state: the member, its generation, its process number and the
 /// signature.
-const BESIDE: usize = 280;
+const ENTRY_OVERHEAD: usize = 280;
 
 /// Number of bytes of the metadata quota in use.
 #[derive(Debug, Default)]
-pub(super) struct Room(usize);
+pub(super) struct MetadataQuota(usize);
 
-impl Room {
+impl MetadataQuota {
     /// Reserves quota for a record that replaces `before`. Returns false if the record is larger than its predecessor
     /// and would exceed the quota.
-    pub(super) fn try_take(&mut self, record: &Record, before: Option<&Record>) -> bool {
+    pub(super) fn try_reserve(&mut self, record: &Record, before: Option<&Record>) -> bool {
         let (new, old) = (cost(record), before.map_or(0, cost));
         // Two records from the same owner in one batch are both counted, until the next recount.
         let bytes = (self.0 + new).saturating_sub(old);
@@ -34,7 +34,7 @@ impl Room {
 }
 
 fn cost(record: &Record) -> usize {
-    BESIDE + record.bytes().len()
+    ENTRY_OVERHEAD + record.bytes().len()
 }
 
 #[cfg(test)]
@@ -43,12 +43,12 @@ mod tests {
     use crate::gossip::fixture::record;
 
     #[test]
-    fn there_is_room_for_so_much_and_whoever_is_known_keeps_its_place() {
-        let (mut room, one) = (Room::default(), record(2, 1));
+    fn full_quota_rejects_new_records_but_allows_replacement() {
+        let (mut quota, one) = (MetadataQuota::default(), record(2, 1));
         let fitting = MAX_BYTES / cost(&one);
-        assert_eq!((0..fitting + 9).filter(|_| room.try_take(&one, None)).count(), fitting);
-        assert!(room.try_take(&record(2, 2), Some(&one)));
-        room.recount([&*one].into_iter());
-        assert!(room.try_take(&one, None));
+        assert_eq!((0..fitting + 9).filter(|_| quota.try_reserve(&one, None)).count(), fitting);
+        assert!(quota.try_reserve(&record(2, 2), Some(&one)));
+        quota.recount([&*one].into_iter());
+        assert!(quota.try_reserve(&one, None));
     }
 }

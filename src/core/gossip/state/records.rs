@@ -8,50 +8,50 @@ use minicbor::{Decode, Decoder, Encode, Encoder, bytes::ByteSlice, decode, encod
 use crate::{
     gossip::{
         peer::{get_peer, put_peer},
-        record::{Claimed, DIGEST_LEN, Record, Stamp},
+        record::{DIGEST_LEN, Record, Stamp, UnverifiedProof},
     },
-    signing::Seal,
+    signing::SignatureWithKey,
 };
 
 /// A list of metadata records, either local ones to be encoded or received ones that are not yet decoded.
 #[derive(Debug)]
-pub(super) enum Records {
-    Known(Vec<Arc<Record>>),
+pub(super) enum LazyRecords {
+    Decoded(Vec<Arc<Record>>),
     /// The encoded list, as received in a frame.
-    Told(Vec<u8>),
+    Encoded(Vec<u8>),
 }
 
-impl Records {
+impl LazyRecords {
     /// Returns the list in encoded form.
-    pub(super) fn into_told(self) -> Vec<u8> {
+    pub(super) fn into_encoded(self) -> Vec<u8> {
         match self {
-            Self::Known(_) => minicbor::to_vec(&self).expect("writing to a vector cannot fail"),
-            Self::Told(told) => told,
+            Self::Decoded(_) => minicbor::to_vec(&self).expect("writing to a vector cannot fail"),
+            Self::Encoded(told) => told,
         }
     }
 }
 
-impl<C> Encode<C> for Records {
+impl<C> Encode<C> for LazyRecords {
     fn encode<W: encode::Write>(
         &self,
         e: &mut Encoder<W>,
         context: &mut C,
     ) -> Result<(), encode::Error<W::Error>> {
         match self {
-            Self::Known(records) => {
+            Self::Decoded(records) => {
                 e.array(records.len() as u64)?;
                 records.iter().try_for_each(|record| EncodedRecord::write(record, e, context))
             }
-            Self::Told(told) => e.writer_mut().write_all(told).map_err(encode::Error::write),
+            Self::Encoded(told) => e.writer_mut().write_all(told).map_err(encode::Error::write),
         }
     }
 }
 
-impl<'b, C> Decode<'b, C> for Records {
+impl<'b, C> Decode<'b, C> for LazyRecords {
     fn decode(d: &mut Decoder<'b>, _: &mut C) -> Result<Self, decode::Error> {
         let begin = d.position();
         d.skip()?;
-        Ok(Self::Told(d.input()[begin..d.position()].to_vec()))
+        Ok(Self::Encoded(d.input()[begin..d.position()].to_vec()))
     }
 }
 
@@ -59,15 +59,15 @@ impl<'b, C> Decode<'b, C> for Records {
 /// around.
 ///
 /// # Errors
-/// Fails if the list header is malformed or the list has more than `most` records.
+/// Fails if the list header is malformed or the list has more than `max` records.
 pub(super) fn read(
     told: &[u8],
-    most: usize,
+    max: usize,
     from: u64,
 ) -> Result<impl Iterator<Item = Result<EncodedRecord<'_>, decode::Error>>, decode::Error> {
     let mut list = Decoder::new(told);
     let count = list.array()?.ok_or_else(|| decode::Error::message("a list without its length"))?;
-    if count > most as u64 {
+    if count > max as u64 {
         return Err(decode::Error::message("more member records than the limit allows"));
     }
     let (mut again, first) = (list.clone(), from.checked_rem(count).unwrap_or_default());
@@ -89,7 +89,7 @@ pub(super) struct EncodedRecord<'b> {
     #[n(5)]
     instance: u64,
     #[n(6)]
-    seal: Seal,
+    seal: SignatureWithKey,
 }
 
 impl EncodedRecord<'_> {
@@ -98,7 +98,7 @@ impl EncodedRecord<'_> {
         e: &mut Encoder<W>,
         context: &mut C,
     ) -> Result<(), encode::Error<W::Error>> {
-        let Claimed { stamp, instance, seal, .. } = record.life().claimed();
+        let UnverifiedProof { stamp, instance, seal, .. } = record.life().claimed();
         let mut peer = Vec::new();
         put_peer(&record.life().peer(), &mut peer);
         let (bytes, peer) = (record.bytes().into(), peer.as_slice().into());
@@ -107,11 +107,11 @@ impl EncodedRecord<'_> {
 
     /// Returns the record's unverified proof with a zeroed metadata digest, or `None` if the owner's identity is
     /// malformed.
-    pub(super) fn claimed(&self) -> Option<Claimed> {
+    pub(super) fn claimed(&self) -> Option<UnverifiedProof> {
         let owner = get_peer(&mut &**self.peer).ok()?;
         let stamp = Stamp { epoch: owner.epoch(), version: self.version };
         let Self { instance, seal, .. } = *self;
         let digest = [0; DIGEST_LEN];
-        Some(Claimed { owner: owner.id, addr: owner.addr(), stamp, instance, digest, seal })
+        Some(UnverifiedProof { owner: owner.id, addr: owner.addr(), stamp, instance, digest, seal })
     }
 }

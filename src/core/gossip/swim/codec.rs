@@ -7,7 +7,9 @@ use super::{
     member::{MemberState, SwimStatus},
     message::{MessageType, SwimHeader},
 };
-use crate::gossip::peer::{MAX_PEER_LEN, Peer, PeerError, get_life, get_peer, put_life, put_peer};
+use crate::gossip::peer::{
+    MAX_PEER_LEN, Peer, PeerError, get_generation, get_peer, put_generation, put_peer,
+};
 
 /// An error encoding or decoding a SWIM message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -39,7 +41,7 @@ pub(super) const MAX_MEMBER_LEN: usize = MAX_PEER_LEN + 2 + 1;
 pub(in crate::gossip) fn put_header(header: &SwimHeader, out: &mut impl BufMut) {
     put_peer(&header.src, out);
     out.put_u16(header.src_incarnation);
-    put_life(&header.dst, out);
+    put_generation(&header.dst, out);
     let (tag, probe, peer) = match &header.message {
         MessageType::Ping(probe) => (1, Some(probe), None),
         MessageType::Ack(probe) => (2, Some(probe), None),
@@ -66,7 +68,7 @@ pub(in crate::gossip) fn put_header(header: &SwimHeader, out: &mut impl BufMut) 
 pub(in crate::gossip) fn get_header(bytes: &mut impl Buf) -> Result<SwimHeader, CodecError> {
     let src = get_peer(bytes)?;
     let src_incarnation = bytes.try_get_u16()?;
-    let dst = get_life(bytes)?;
+    let dst = get_generation(bytes)?;
     let message = match bytes.try_get_u8()? {
         1 => MessageType::Ping(bytes.try_get_u8()?),
         2 => MessageType::Ack(bytes.try_get_u8()?),
@@ -115,7 +117,7 @@ pub(in crate::gossip) fn put_item(item: &[u8], message: &mut Vec<u8>) {
 }
 
 /// Returns the offset of the destination field, which follows the source and its incarnation.
-fn destination_at(message: &[u8]) -> Option<usize> {
+fn destination_offset(message: &[u8]) -> Option<usize> {
     let source = match message.get(24)? {
         4 => 24 + 1 + 4 + 2,
         6 => 24 + 1 + 16 + 2,
@@ -129,12 +131,12 @@ fn fingerprint(life: &[u8]) -> [u8; 4] {
 }
 
 /// Number of bytes that `shorten` removes from a message.
-pub(in crate::gossip) const SHORTENED: usize = 20;
+pub(in crate::gossip) const SHORTENED_BY: usize = 20;
 
 /// Replaces a message's 24-byte destination with a 4-byte checksum for transmission. The receiver only needs to check
 /// that the message is addressed to its current generation.
 pub(in crate::gossip) fn shorten(message: &[u8]) -> Vec<u8> {
-    let at = destination_at(message).expect("the codec wrote it");
+    let at = destination_offset(message).expect("the codec wrote it");
     let (before, rest) = message.split_at(at);
     let (destination, after) = rest.split_at(24);
     [before, &fingerprint(destination), after].concat()
@@ -143,7 +145,7 @@ pub(in crate::gossip) fn shorten(message: &[u8]) -> Vec<u8> {
 /// Reverses `shorten`. Returns an empty message if the destination is not `me`, or `None` if the input is truncated.
 pub(in crate::gossip) fn restore(short: &[u8], me: &Peer) -> Option<Vec<u8>> {
     let mut destination = Vec::with_capacity(24);
-    put_life(me, &mut destination);
+    put_generation(me, &mut destination);
     let source = if *short.get(24)? == 4 { 24 + 1 + 4 + 2 } else { 24 + 1 + 16 + 2 };
     let (before, rest) = short.split_at_checked(source + 2)?;
     let (mark, after) = rest.split_first_chunk::<4>()?;
@@ -164,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn every_message_is_read_as_written_and_refused_when_cut_short() {
+    fn headers_round_trip_and_truncated_ones_are_rejected() {
         let (probe_number, target, origin) = (250, peer(3), peer(4));
         let messages = [
             MessageType::Ping(0),
@@ -192,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_shortened_and_restored_for_its_destination_alone() {
+    fn shortened_message_is_restored_only_by_its_destination() {
         let v4 = Peer::new(peer(1).id, ([10, 0, 0, 1], 7946).into(), peer(1).epoch(), 3);
         for src in [peer(1), v4] {
             let header = SwimHeader { src, src_incarnation: 9, dst: peer(2), message: MessageType::Ping(7) };
@@ -202,7 +204,7 @@ mod tests {
             assert_eq!(short.len(), whole.len() - 20);
             assert_eq!(restore(&short, &peer(2)), Some(whole));
             assert_eq!(
-                restore(&short, &peer(2).reborn(peer(2).epoch(), 4)),
+                restore(&short, &peer(2).with_generation(peer(2).epoch(), 4)),
                 Some(vec![]),
                 "another life of it"
             );

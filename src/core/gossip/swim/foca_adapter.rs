@@ -21,12 +21,12 @@ use super::{
 };
 use crate::{
     gossip::{
-        action::{Draft, Telling},
-        clock::Tick,
-        packet::Sifted,
+        action::{Dissemination, SwimMessage},
+        clock::TimerEvent,
+        packet::FilteredMessage,
         peer::Peer,
-        record::Reader,
-        rumours::{Rumour, Rumours},
+        record::RecordVerifier,
+        rumours::{Rumour, RumourHandler},
         timing::{Timing, transmissions},
     },
     node::NodeId,
@@ -35,35 +35,35 @@ use crate::{
 
 /// Batch size above which foca's output queues are reallocated once drained, because each member state may queue a
 /// notification.
-const MANY: usize = 64;
+const SHRINK_THRESHOLD: usize = 64;
 
 /// A wrapper around the foca SWIM engine. Each call queues its output. Before the next input, drain `poll_output` and
 /// then `poll_rumour`.
-pub(in crate::gossip) struct Engine {
-    foca: Foca<Peer, FocaCodec, StdRng, Rumours>,
+pub(in crate::gossip) struct FocaAdapter {
+    foca: Foca<Peer, FocaCodec, StdRng, RumourHandler>,
     runtime: AccumulatingRuntime<Peer>,
     rumours: mpsc::Receiver<Rumour>,
-    reader: Reader,
+    verifier: RecordVerifier,
     /// foca's current timer token, copied from its timers because there is no accessor.
     token: u8,
     /// This node's identity and incarnation in the last message sent.
-    said: Said,
+    last_sent: SentIdentity,
     /// foca's gossip timer, suspended while there is nothing to gossip.
-    resting: Option<SwimTimer>,
+    suspended_gossip: Option<SwimTimer>,
     /// Cluster size that foca is currently configured for.
     configured_size: usize,
     /// The member to probe next, overriding foca's random choice.
-    turn: Option<Peer>,
-    touched: Touched,
+    probe_target: Option<Peer>,
+    touched: TouchedMembers,
     /// True if the output queues have grown large and should be reallocated once empty.
-    is_swollen: bool,
+    needs_shrink: bool,
     /// Number of inputs that foca rejected.
     refused: u64,
 }
 
 /// Members that may have changed since the member table was last reconciled with the SWIM engine.
 #[derive(Debug, Default)]
-pub(in crate::gossip) struct Touched {
+pub(in crate::gossip) struct TouchedMembers {
     pub(in crate::gossip) ids: BTreeSet<NodeId>,
     /// True if the engine was restarted, so that any member may have changed.
     pub(in crate::gossip) all: bool,
@@ -71,18 +71,18 @@ pub(in crate::gossip) struct Touched {
 
 /// This node's identity and incarnation as last sent to a peer.
 #[derive(Debug, Clone, Copy)]
-struct Said {
-    life: Peer,
+struct SentIdentity {
+    peer: Peer,
     incarnation: u16,
 }
 
 /// An output of the SWIM engine.
 #[derive(Debug)]
-pub(in crate::gossip) enum Output {
+pub(in crate::gossip) enum FocaOutput {
     /// A timer to schedule after the given delay.
     Timer(SwimTimer, Duration),
     /// A message to send.
-    Send(Sent),
+    Send(OutgoingMessage),
     /// foca's own probe got no ack, and it has marked the target as suspect. The failure detector takes over the
     /// suspicion.
     ProbeFailed { target: Peer, incarnation: u16 },
@@ -99,7 +99,7 @@ pub(in crate::gossip) enum Output {
 
 /// An outgoing message from foca.
 #[derive(Debug)]
-pub(in crate::gossip) struct Sent {
+pub(in crate::gossip) struct OutgoingMessage {
     pub(in crate::gossip) to: Peer,
     pub(in crate::gossip) header: SwimHeader,
     pub(in crate::gossip) bytes: Vec<u8>,
@@ -109,29 +109,29 @@ pub(in crate::gossip) struct Sent {
 
 /// The probe stage that a foca timer triggers.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::gossip) enum Stage {
+pub(in crate::gossip) enum ProbeStage {
     /// The ack timeout: if the ping is still unanswered, other members are asked to ping the target.
     Indirect,
     /// The current probe ends and the next one starts.
     Next,
 }
 
-impl Engine {
+impl FocaAdapter {
     /// Creates an engine with no members.
-    pub(in crate::gossip) fn new(me: Peer, timing: &Timing, rng: StdRng, reader: Reader) -> Self {
-        let (handler, rumours) = Rumours::new(reader.clone());
+    pub(in crate::gossip) fn new(me: Peer, timing: &Timing, rng: StdRng, reader: RecordVerifier) -> Self {
+        let (handler, rumours) = RumourHandler::new(reader.clone());
         Self {
             foca: Foca::with_custom_broadcast(me, foca_config(timing, 1), rng, FocaCodec, handler),
             runtime: AccumulatingRuntime::new(),
             rumours,
-            reader,
+            verifier: reader,
             token: 0,
-            said: Said { life: me, incarnation: 0 },
-            resting: None,
+            last_sent: SentIdentity { peer: me, incarnation: 0 },
+            suspended_gossip: None,
             configured_size: 1,
-            turn: None,
-            touched: Touched::default(),
-            is_swollen: false,
+            probe_target: None,
+            touched: TouchedMembers::default(),
+            needs_shrink: false,
             refused: 0,
         }
     }
@@ -152,20 +152,21 @@ impl Engine {
         let is_up = |id: &NodeId| active.iter().chain(&up).any(|member| member.peer.id == *id);
         let down: Vec<_> = down.into_iter().filter(|member| !is_up(&member.peer.id)).collect();
         let members = active.into_iter().chain(up).map(without_suspicion).chain(down).collect();
-        let (handler, rumours) = Rumours::new(self.reader.clone());
+        let (handler, rumours) = RumourHandler::new(self.verifier.clone());
         let config = foca_config(timing, self.configured_size);
         self.foca = Foca::with_custom_broadcast(me, config, rng, FocaCodec, handler);
         self.rumours = rumours;
-        (self.said, self.token, self.resting) = (Said { life: me, incarnation: 0 }, 0, None);
+        (self.last_sent, self.token, self.suspended_gossip) =
+            (SentIdentity { peer: me, incarnation: 0 }, 0, None);
         self.touched.all = true;
-        self.apply_all(members, Telling::Quiet);
+        self.apply_all(members, Dissemination::LocalOnly);
     }
 
     /// Calls foca and counts the input as rejected if the call fails.
     fn call(
         &mut self,
         call: impl FnOnce(
-            &mut Foca<Peer, FocaCodec, StdRng, Rumours>,
+            &mut Foca<Peer, FocaCodec, StdRng, RumourHandler>,
             &mut AccumulatingRuntime<Peer>,
         ) -> Result<(), foca::Error>,
     ) {
@@ -176,32 +177,32 @@ impl Engine {
     }
 
     /// Applies member states, and gossips them if `telling` says so.
-    pub(in crate::gossip) fn apply_all(&mut self, members: Vec<MemberState>, telling: Telling) {
+    pub(in crate::gossip) fn apply_all(&mut self, members: Vec<MemberState>, telling: Dissemination) {
         self.touched.ids.extend(members.iter().map(|member| member.peer.id));
-        self.is_swollen |= members.len() > MANY;
-        let tell = telling == Telling::Aloud;
+        self.needs_shrink |= members.len() > SHRINK_THRESHOLD;
+        let tell = telling == Dissemination::Gossiped;
         self.call(|foca, runtime| foca.apply_many(members.into_iter().map(Member::from), tell, runtime));
     }
 
     /// Applies one member state.
-    pub(in crate::gossip) fn apply(&mut self, member: MemberState, telling: Telling) {
+    pub(in crate::gossip) fn apply(&mut self, member: MemberState, telling: Dissemination) {
         self.apply_all(vec![member], telling);
     }
 
     /// Processes a filtered incoming SWIM message.
-    pub(in crate::gossip) fn receive(&mut self, message: &Sifted) {
-        self.touched.ids.extend(&message.about);
+    pub(in crate::gossip) fn receive(&mut self, message: &FilteredMessage) {
+        self.touched.ids.extend(&message.affected);
         self.call(|foca, runtime| foca.handle_data(&message.bytes, runtime));
     }
 
     /// Sets the target of the next probe.
-    pub(in crate::gossip) fn set_turn(&mut self, turn: Option<Peer>) {
-        self.turn = turn;
+    pub(in crate::gossip) fn set_probe_target(&mut self, turn: Option<Peer>) {
+        self.probe_target = turn;
     }
 
     /// Feeds foca a fake ack from the member that it chose to probe. The failure detector tracks the real probe, so
     /// foca must not time it out.
-    fn answer_ping(&mut self, drawn: Peer, number: u8) {
+    fn fake_ack(&mut self, drawn: Peer, number: u8) {
         let known = self.foca.iter_members().find(|member| *member.id() == drawn);
         let src_incarnation = known.map_or(0, Member::incarnation);
         let header =
@@ -219,7 +220,7 @@ impl Engine {
 
     /// Declares a member failed if its incarnation is still `incarnation`. foca notifies the member either way, so the
     /// caller must check that the suspicion has not been refuted.
-    pub(in crate::gossip) fn condemn(&mut self, accused: Peer, incarnation: u16) {
+    pub(in crate::gossip) fn declare_failed(&mut self, accused: Peer, incarnation: u16) {
         let timer = Timer::ChangeSuspectToDown { member_id: accused, incarnation, token: self.token };
         self.touched.ids.insert(accused.id);
         self.call(|foca, runtime| foca.handle_timer(timer, runtime));
@@ -233,7 +234,7 @@ impl Engine {
 
     /// Removes a member, whatever its state.
     pub(in crate::gossip) fn forget(&mut self, member: Peer) {
-        self.apply(MemberState::down(member), Telling::Quiet);
+        self.apply(MemberState::down(member), Dissemination::LocalOnly);
         self.remove_down(member);
     }
 
@@ -255,14 +256,14 @@ impl Engine {
     }
 
     /// Queues an encoded rumour for dissemination.
-    pub(in crate::gossip) fn tell(&mut self, rumour: &[u8]) {
+    pub(in crate::gossip) fn broadcast(&mut self, rumour: &[u8]) {
         if let Err(error) = self.foca.add_broadcast(rumour) {
             tracing::debug!(%error, "cannot broadcast a rumour");
         }
     }
 
     /// Updates foca's size-dependent configuration if the cluster size has changed by more than 20%.
-    pub(in crate::gossip) fn fit(&mut self, timing: &Timing) {
+    pub(in crate::gossip) fn adapt_to_size(&mut self, timing: &Timing) {
         let size = self.size();
         if size.abs_diff(self.configured_size) * 5 > self.configured_size {
             self.configured_size = size;
@@ -273,59 +274,59 @@ impl Engine {
     }
 
     /// Returns the next queued output: timers first, then messages, then notifications.
-    pub(in crate::gossip) fn poll_output(&mut self) -> Option<Output> {
+    pub(in crate::gossip) fn poll_output(&mut self) -> Option<FocaOutput> {
         while let Some((after, timer)) = self.runtime.to_schedule() {
             if let Some(output) = self.convert_timer(&timer, after) {
                 return Some(output);
             }
         }
         if let Some((to, bytes)) = self.runtime.to_send() {
-            return Some(Output::Send(self.note_sent(to, bytes.to_vec())));
+            return Some(FocaOutput::Send(self.prepare_outgoing(to, bytes.to_vec())));
         }
         while let Some(notification) = self.runtime.to_notify() {
             if let Some(output) = self.convert_notification(&notification) {
                 return Some(output);
             }
         }
-        if std::mem::take(&mut self.is_swollen) {
+        if std::mem::take(&mut self.needs_shrink) {
             self.runtime = AccumulatingRuntime::new();
         }
         None
     }
 
     /// Converts a timer that foca requested. Returns `None` if nothing needs to be scheduled.
-    fn convert_timer(&mut self, timer: &Timer<Peer>, after: Duration) -> Option<Output> {
+    fn convert_timer(&mut self, timer: &Timer<Peer>, after: Duration) -> Option<FocaOutput> {
         match *timer {
             Timer::ProbeRandomMember(token) => {
                 self.token = token;
-                Some(Output::Timer(SwimTimer::NextProbe { token }, after))
+                Some(FocaOutput::Timer(SwimTimer::NextProbe { token }, after))
             }
             Timer::SendIndirectProbe { probed_id, token } => {
-                Some(Output::Timer(SwimTimer::AckTimeout { chosen: probed_id, token }, after))
+                Some(FocaOutput::Timer(SwimTimer::AckTimeout { chosen: probed_id, token }, after))
             }
             Timer::PeriodicGossip(token) => {
                 let timer = SwimTimer::Gossip { token };
-                self.resting = self.has_nothing_to_tell().then_some(timer);
-                self.resting.is_none().then_some(Output::Timer(timer, after))
+                self.suspended_gossip = self.is_backlog_empty().then_some(timer);
+                self.suspended_gossip.is_none().then_some(FocaOutput::Timer(timer, after))
             }
             Timer::ChangeSuspectToDown { member_id, incarnation, .. } => {
-                Some(Output::ProbeFailed { target: member_id, incarnation })
+                Some(FocaOutput::ProbeFailed { target: member_id, incarnation })
             }
-            Timer::RemoveDown(member) => Some(Output::ReapAfter(member, after)),
+            Timer::RemoveDown(member) => Some(FocaOutput::ReapAfter(member, after)),
             // Disabled in `foca_config`.
             Timer::PeriodicAnnounce(_) | Timer::PeriodicAnnounceDown(_) => None,
         }
     }
 
     /// Marks the member that a notification is about as touched, and converts the notification if the caller needs it.
-    fn convert_notification(&mut self, notification: &OwnedNotification<Peer>) -> Option<Output> {
+    fn convert_notification(&mut self, notification: &OwnedNotification<Peer>) -> Option<FocaOutput> {
         let (about, output) = match *notification {
             OwnedNotification::MemberUp(peer) | OwnedNotification::Rename(_, peer) => {
-                (Some(peer.id), Some(Output::NewGeneration(peer)))
+                (Some(peer.id), Some(FocaOutput::NewGeneration(peer)))
             }
             OwnedNotification::MemberDown(peer) => (Some(peer.id), None),
-            OwnedNotification::Rejoin(me) => (Some(me.id), Some(Output::Renewed(me))),
-            OwnedNotification::Idle => (None, Some(Output::Alone)),
+            OwnedNotification::Rejoin(me) => (Some(me.id), Some(FocaOutput::Renewed(me))),
+            OwnedNotification::Idle => (None, Some(FocaOutput::Alone)),
             OwnedNotification::Active | OwnedNotification::Defunct => (None, None),
         };
         self.touched.ids.extend(about);
@@ -334,23 +335,24 @@ impl Engine {
 
     /// Post-processes an outgoing message: redirects a ping to the scheduled probe target, and records this node's
     /// incarnation, which foca does not expose.
-    fn note_sent(&mut self, mut to: Peer, mut bytes: Vec<u8>) -> Sent {
+    fn prepare_outgoing(&mut self, mut to: Peer, mut bytes: Vec<u8>) -> OutgoingMessage {
         let mut body = bytes.as_slice();
         let mut header = get_header(&mut body).expect("the codec wrote it");
         if let MessageType::Ping(number) = header.message {
             let drawn = to;
-            if let Some(turn) = self.turn.take().filter(|turn| *turn != drawn) {
+            if let Some(turn) = self.probe_target.take().filter(|turn| *turn != drawn) {
                 (to, header.dst) = (turn, turn);
                 let mut ping = Vec::with_capacity(bytes.len());
                 put_header(&header, &mut ping);
                 ping.extend(body);
                 bytes = ping;
             }
-            self.answer_ping(drawn, number);
+            self.fake_ack(drawn, number);
         }
-        let refutes = header.src == self.said.life && header.src_incarnation > self.said.incarnation;
-        self.said = Said { life: header.src, incarnation: header.src_incarnation };
-        Sent { to, header, bytes, refutes }
+        let refutes =
+            header.src == self.last_sent.peer && header.src_incarnation > self.last_sent.incarnation;
+        self.last_sent = SentIdentity { peer: header.src, incarnation: header.src_incarnation };
+        OutgoingMessage { to, header, bytes, refutes }
     }
 
     /// Returns the next newly received rumour.
@@ -359,39 +361,39 @@ impl Engine {
     }
 
     /// Returns the members that may have changed since the last call, or `None` if there are none.
-    pub(in crate::gossip) fn take_touched(&mut self) -> Option<Touched> {
+    pub(in crate::gossip) fn take_touched(&mut self) -> Option<TouchedMembers> {
         let any = self.touched.all || !self.touched.ids.is_empty();
         any.then(|| std::mem::take(&mut self.touched))
     }
 
     /// Returns the suspended gossip timer for rescheduling, if there is now something to gossip.
-    pub(in crate::gossip) fn wake(&mut self) -> Option<SwimTimer> {
-        if self.has_nothing_to_tell() { None } else { self.resting.take() }
+    pub(in crate::gossip) fn resume_gossip(&mut self) -> Option<SwimTimer> {
+        if self.is_backlog_empty() { None } else { self.suspended_gossip.take() }
     }
 
-    fn has_nothing_to_tell(&self) -> bool {
+    fn is_backlog_empty(&self) -> bool {
         self.backlog() == Backlog::default()
     }
 
     /// Returns the probe stage that `timer` triggers, or `None` if it is not a probe timer or its token is stale.
-    pub(in crate::gossip) fn stage(&self, timer: &SwimTimer) -> Option<Stage> {
+    pub(in crate::gossip) fn stage(&self, timer: &SwimTimer) -> Option<ProbeStage> {
         match timer {
-            SwimTimer::AckTimeout { token, .. } if *token == self.token => Some(Stage::Indirect),
-            SwimTimer::NextProbe { token } if *token == self.token => Some(Stage::Next),
+            SwimTimer::AckTimeout { token, .. } if *token == self.token => Some(ProbeStage::Indirect),
+            SwimTimer::NextProbe { token } if *token == self.token => Some(ProbeStage::Next),
             SwimTimer::AckTimeout { .. } | SwimTimer::NextProbe { .. } | SwimTimer::Gossip { .. } => None,
         }
     }
 
     /// Returns true for the current probe's indirect-stage timer, which fires even after an ack, and for the timer that
     /// starts the next probe.
-    pub(in crate::gossip) fn is_probe(&self, tick: &Tick) -> bool {
-        matches!(tick, Tick::Swim(timer) if self.stage(timer).is_some())
+    pub(in crate::gossip) fn is_probe(&self, tick: &TimerEvent) -> bool {
+        matches!(tick, TimerEvent::Swim(timer) if self.stage(timer).is_some())
     }
 
     /// Encodes a SWIM message that was built outside the engine.
-    pub(in crate::gossip) fn write(&self, to: &Peer, draft: &Draft) -> Vec<u8> {
+    pub(in crate::gossip) fn encode(&self, to: &Peer, draft: &SwimMessage) -> Vec<u8> {
         let me = self.me();
-        let src_incarnation = if self.said.life == me { self.said.incarnation } else { 0 };
+        let src_incarnation = if self.last_sent.peer == me { self.last_sent.incarnation } else { 0 };
         let header = SwimHeader { src: me, src_incarnation, dst: *to, message: draft.message };
         let mut out = Vec::new();
         put_header(&header, &mut out);
@@ -406,8 +408,8 @@ impl Engine {
     }
 
     /// Returns the verifier for other nodes' signed records.
-    pub(in crate::gossip) fn reader(&self) -> &Reader {
-        &self.reader
+    pub(in crate::gossip) fn verifier(&self) -> &RecordVerifier {
+        &self.verifier
     }
 
     /// Returns this node's identity in its current generation.
@@ -474,7 +476,7 @@ fn foca_config(timing: &Timing, size: usize) -> foca::Config {
     config.max_transmissions = transmissions(size);
     config.suspect_to_down_after = timing.suspicion;
     config.max_packet_size = NonZeroUsize::new(MAX_PAYLOAD).expect("a datagram holds something");
-    config.remove_down_after = Some(timing.first_reaping());
+    config.remove_down_after = Some(timing.min_reap_delay());
     config.notify_down_members = true;
     config.periodic_announce = None;
     config.periodic_announce_to_down_members = None;
@@ -493,84 +495,89 @@ fn without_suspicion(member: MemberState) -> MemberState {
 mod tests {
     use super::*;
     use crate::{
-        gossip::fixture::{View, goodbye, peer},
+        gossip::fixture::{ClusterFixture, peer, signed_leave},
         node::Epoch,
     };
 
-    fn touched(engine: &mut Engine) -> Vec<NodeId> {
-        engine.take_touched().map(|touched| touched.ids.into_iter().collect()).unwrap_or_default()
+    fn touched(swim: &mut FocaAdapter) -> Vec<NodeId> {
+        swim.take_touched().map(|touched| touched.ids.into_iter().collect()).unwrap_or_default()
     }
 
-    fn drain(engine: &mut Engine) -> Vec<Output> {
-        std::iter::from_fn(|| engine.poll_output()).collect()
+    fn drain(swim: &mut FocaAdapter) -> Vec<FocaOutput> {
+        std::iter::from_fn(|| swim.poll_output()).collect()
     }
 
     #[test]
     fn each_input_marks_the_members_that_it_may_change() {
-        let mut engine = View::of([2, 3]).engine;
-        engine.apply(MemberState::new(peer(2), 0, SwimStatus::Suspect), Telling::Quiet);
-        assert_eq!(touched(&mut engine), [peer(2).id]);
-        engine.condemn(peer(2), 0);
-        assert_eq!(touched(&mut engine), [peer(2).id]);
-        assert_eq!(engine.members().collect::<Vec<_>>(), [&peer(3)]);
-        drain(&mut engine);
-        engine.take_touched();
-        engine.gossip();
-        assert!(engine.take_touched().is_none(), "gossip changes nobody");
+        let mut swim = ClusterFixture::of([2, 3]).swim;
+        swim.apply(MemberState::new(peer(2), 0, SwimStatus::Suspect), Dissemination::LocalOnly);
+        assert_eq!(touched(&mut swim), [peer(2).id]);
+        swim.declare_failed(peer(2), 0);
+        assert_eq!(touched(&mut swim), [peer(2).id]);
+        assert_eq!(swim.members().collect::<Vec<_>>(), [&peer(3)]);
+        drain(&mut swim);
+        swim.take_touched();
+        swim.gossip();
+        assert!(swim.take_touched().is_none(), "gossip changes nobody");
     }
 
     #[test]
-    fn a_ping_goes_to_the_member_whose_turn_it_is_and_foca_suspects_nobody() {
-        let mut engine = View::of([2, 3, 4]).engine;
-        let timer = || SwimTimer::NextProbe { token: engine.token };
+    fn ping_goes_to_scheduled_target_and_foca_raises_no_suspicion() {
+        let mut swim = ClusterFixture::of([2, 3, 4]).swim;
+        let timer = || SwimTimer::NextProbe { token: swim.token };
         let timers = [timer(), timer(), timer()];
         for (turn, timer) in [2, 3, 4].into_iter().zip(timers) {
-            assert_eq!(engine.stage(&timer), Some(Stage::Next));
-            engine.set_turn(Some(peer(turn)));
-            engine.run_timer(timer);
-            let indirect = drain(&mut engine).into_iter().find_map(|output| match output {
-                Output::Send(sent) => {
+            assert_eq!(swim.stage(&timer), Some(ProbeStage::Next));
+            swim.set_probe_target(Some(peer(turn)));
+            swim.run_timer(timer);
+            let indirect = drain(&mut swim).into_iter().find_map(|output| match output {
+                FocaOutput::Send(sent) => {
                     assert!(matches!(sent.header.message, MessageType::Ping(_)), "{sent:?}");
                     let written = get_header(&mut &sent.bytes[..]).unwrap();
                     assert_eq!((sent.to, written.dst), (peer(turn), peer(turn)));
                     None
                 }
-                Output::Timer(timer, _) => (engine.stage(&timer) == Some(Stage::Indirect)).then_some(timer),
-                Output::ProbeFailed { .. } => panic!("foca suspects a member"),
-                Output::ReapAfter(..) | Output::NewGeneration(_) | Output::Alone | Output::Renewed(_) => None,
+                FocaOutput::Timer(timer, _) => {
+                    (swim.stage(&timer) == Some(ProbeStage::Indirect)).then_some(timer)
+                }
+                FocaOutput::ProbeFailed { .. } => panic!("foca suspects a member"),
+                FocaOutput::ReapAfter(..)
+                | FocaOutput::NewGeneration(_)
+                | FocaOutput::Alone
+                | FocaOutput::Renewed(_) => None,
             });
-            engine.run_timer(indirect.unwrap());
-            assert!(drain(&mut engine).is_empty(), "it has its answer");
+            swim.run_timer(indirect.unwrap());
+            assert!(drain(&mut swim).is_empty(), "it has its answer");
         }
-        assert!(engine.states().all(|member| member.status == SwimStatus::Alive));
+        assert!(swim.states().all(|member| member.status == SwimStatus::Alive));
     }
 
     #[test]
-    fn its_gossip_rests_while_there_is_nothing_to_tell() {
-        let mut engine = View::of([2]).engine;
-        engine.run_timer(SwimTimer::Gossip { token: engine.token });
-        assert!(drain(&mut engine).iter().all(|output| !matches!(output, Output::Timer(..))));
-        assert_eq!(engine.wake(), None);
-        engine.tell(&Rumour::Left(goodbye(9).into()).encode());
-        assert!(engine.wake().is_some() && engine.wake().is_none());
-        assert_eq!(engine.backlog(), Backlog { updates: 0, items: 1 });
+    fn gossip_timer_is_suspended_while_backlog_is_empty() {
+        let mut swim = ClusterFixture::of([2]).swim;
+        swim.run_timer(SwimTimer::Gossip { token: swim.token });
+        assert!(drain(&mut swim).iter().all(|output| !matches!(output, FocaOutput::Timer(..))));
+        assert_eq!(swim.resume_gossip(), None);
+        swim.broadcast(&Rumour::Left(signed_leave(9).into()).encode());
+        assert!(swim.resume_gossip().is_some() && swim.resume_gossip().is_none());
+        assert_eq!(swim.backlog(), Backlog { updates: 0, items: 1 });
     }
 
     #[test]
-    fn a_new_life_knows_both_halves_but_not_whom_its_own_called_failed() {
-        let mut view = View::of([2, 3, 4]);
+    fn restart_keeps_both_sides_and_drops_locally_failed_members() {
+        let mut view = ClusterFixture::of([2, 3, 4]);
         view.suspect(2, 3);
         view.apply(MemberState::down(peer(4)));
-        let me = peer(1).reborn(Epoch(1), 1);
+        let me = peer(1).with_generation(Epoch(1), 1);
         let there = vec![
             MemberState::alive(peer(5)),
             MemberState::down(peer(3)),
             MemberState::down(peer(6)),
             MemberState::down(me),
         ];
-        view.engine.restart(me, there, &Timing::LAN, rand::SeedableRng::seed_from_u64(1));
-        drain(&mut view.engine);
-        let mut states: Vec<_> = view.engine.states().map(|it| (it.peer.id, it.status)).collect();
+        view.swim.restart(me, there, &Timing::LAN, rand::SeedableRng::seed_from_u64(1));
+        drain(&mut view.swim);
+        let mut states: Vec<_> = view.swim.states().map(|it| (it.peer.id, it.status)).collect();
         states.sort_by_key(|(id, _)| *id);
         let alive = |number| (peer(number).id, SwimStatus::Alive);
         assert_eq!(
@@ -578,6 +585,6 @@ mod tests {
             [alive(2), alive(3), alive(5), (peer(6).id, SwimStatus::Down)],
             "no suspicion is left"
         );
-        assert_eq!((view.engine.me(), view.engine.take_touched().is_some_and(|it| it.all)), (me, true));
+        assert_eq!((view.swim.me(), view.swim.take_touched().is_some_and(|it| it.all)), (me, true));
     }
 }

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     gossip::{
         peer::Peer,
-        rumours::{RumourError, Rumours, Topic},
+        rumours::{RumourError, RumourHandler, RumourKey},
     },
     node::NodeId,
 };
@@ -35,17 +35,21 @@ impl foca::Identity for Peer {
     }
 }
 
-impl foca::Invalidates for Topic {
+impl foca::Invalidates for RumourKey {
     fn invalidates(&self, other: &Self) -> bool {
         self.replaces(other)
     }
 }
 
-impl foca::BroadcastHandler<Peer> for Rumours {
-    type Key = Topic;
+impl foca::BroadcastHandler<Peer> for RumourHandler {
+    type Key = RumourKey;
     type Error = RumourError;
 
-    fn receive_item(&mut self, bytes: &[u8], sender: Option<&Peer>) -> Result<Option<Topic>, RumourError> {
+    fn receive_item(
+        &mut self,
+        bytes: &[u8],
+        sender: Option<&Peer>,
+    ) -> Result<Option<RumourKey>, RumourError> {
         self.receive(bytes, sender)
     }
 }

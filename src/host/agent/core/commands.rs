@@ -4,15 +4,15 @@ use std::{sync::Arc, time::Instant};
 
 use tokio::sync::watch;
 
-use super::Core;
+use super::EventLoop;
 use crate::{
-    bootstrap::{DataLoss, Gone, NodeRecord, ResetRefused, Speaker, SpeakerName},
-    handle::{Command, ConfigureCommand, JoinOutcome, NotDone, Reply, Verdict},
+    bootstrap::{Author, AuthorName, DataLoss, GoneTarget, NodeRecord, ResetRefused},
+    handle::{ClusterResolution, Command, ConfigureCommand, HandleError, JoinOutcome, Reply},
     machine::zone_of,
     membership::former_id,
     node::{NodeId, PersonName},
     servers::{LocalServerState, ServerHealth},
-    snapshot::{Clock, LostVoters, Versions},
+    snapshot::{Clock, LostVoters, MemberVersions},
 };
 
 /// Maximum number of concurrent join requests. At 64 addresses each, they fill the list of remembered join addresses.
@@ -20,14 +20,14 @@ const MAX_JOINS: usize = 16;
 /// Error for a join request that exceeds the concurrency limit.
 const TOO_MANY_JOINS: &str = "not contacted: too many join requests are in progress; retry in a few seconds";
 
-impl Core {
+impl EventLoop {
     /// Returns the channel on which the local server's health is published.
     pub(crate) fn server_health(&self) -> watch::Sender<ServerHealth> {
         self.publisher.server_health.clone()
     }
 
     /// Returns the channel on which the members' agent versions are published.
-    pub(crate) fn versions(&self) -> watch::Sender<Arc<Versions>> {
+    pub(crate) fn versions(&self) -> watch::Sender<Arc<MemberVersions>> {
         self.publisher.versions.clone()
     }
 
@@ -38,53 +38,53 @@ impl Core {
 
     /// Handles one command.
     #[expect(clippy::too_many_lines, reason = "one table: a few lines a request")]
-    pub(super) fn take_command(&mut self, command: Command, now: Instant) {
+    pub(super) fn handle_command(&mut self, command: Command, now: Instant) {
         match command {
             Command::Leave { reply } => {
-                self.replies.await_goodbye(reply);
+                self.replies.reply_after_leave(reply);
                 self.leave(now);
             }
             Command::Move => {
-                self.leaving.moves = self.leaving.by.is_none();
+                self.leaving.is_moving = self.leaving.deadline.is_none();
                 self.leave(now);
             }
             Command::SetKeyring { keyring, reply } => {
                 self.machine.set_keyring(keyring);
-                self.budgets.change_gate(self.machine.gossip().gate());
+                self.quotas.set_gate(self.machine.gossip().gate());
                 self.publisher.refresh(now);
-                self.replies.await_turn(reply, ());
+                self.replies.reply_after_iteration(reply, ());
             }
             Command::Keys { change, reply } => match self.machine.ask_keys(change, now) {
-                Some(asked) => self.replies.await_keys(asked, reply),
-                None => self.replies.await_turn(reply, None),
+                Some(asked) => self.replies.reply_after_keys(asked, reply),
+                None => self.replies.reply_after_iteration(reply, None),
             },
             Command::Join { addrs, reply } if self.replies.joins() >= MAX_JOINS => {
                 let refuse = |addr| JoinOutcome { addr, error: Some(TOO_MANY_JOINS.to_owned()) };
-                self.replies.await_turn(reply, addrs.into_iter().map(refuse).collect());
+                self.replies.reply_after_iteration(reply, addrs.into_iter().map(refuse).collect());
             }
             Command::Join { addrs, reply } => {
                 let join = self.machine.join(addrs, now);
-                self.replies.await_join(join, reply);
+                self.replies.reply_after_join(join, reply);
             }
             Command::Attest { report, reply } => {
                 self.machine.server_attests(report, now);
-                self.replies.await_disk(reply, Ok(()));
+                self.replies.reply_after_write(reply, Ok(()));
             }
             Command::Establish { report, reply } => {
                 let taken = self.machine.bootstrap().established(&report, now);
-                self.replies.await_disk(reply, taken);
+                self.replies.reply_after_write(reply, taken);
             }
             Command::Ask { server_id, reply } => {
                 let decision = self.machine.server_asks(server_id.as_ref(), now);
-                self.replies.await_disk(reply, Ok(decision));
+                self.replies.reply_after_write(reply, Ok(decision));
             }
             Command::Begin { report, reply } => {
                 let decision = self.machine.server_begins(report, now);
-                self.replies.await_disk(reply, Ok(decision));
+                self.replies.reply_after_write(reply, Ok(decision));
             }
             Command::Retract { reply } => {
                 self.machine.bootstrap().retract(now);
-                self.replies.await_disk(reply, Ok(()));
+                self.replies.reply_after_write(reply, Ok(()));
             }
             Command::See { seen, is_silent, list } => {
                 if is_silent {
@@ -96,38 +96,39 @@ impl Core {
                 }
                 self.machine.bootstrap().server_lists(list, now);
                 self.machine.council().note_applied(seen.applied.filter(|_| seen.answers));
-                self.publisher.take_server(*seen, now);
+                self.publisher.update_server(*seen, now);
             }
             Command::Resolve { cluster_id, verdict, by, reply } => {
-                let by = self.speaker(by, now);
+                let by = self.author(by, now);
                 let resolved = match verdict {
-                    Verdict::Keep => self.machine.bootstrap().resolve(cluster_id, by, now),
-                    Verdict::Over => self.machine.bootstrap().give_up(cluster_id, by, now),
+                    ClusterResolution::Keep => self.machine.bootstrap().resolve(cluster_id, by, now),
+                    ClusterResolution::Over => self.machine.bootstrap().give_up(cluster_id, by, now),
                 };
-                self.replies.await_disk(reply, resolved);
+                self.replies.reply_after_write(reply, resolved);
             }
             Command::Vouch { gone, by, reply } => {
-                let by = self.speaker(by, now);
-                let gone = if let Gone::Id(id) = gone { Gone::Id(self.current_id(id)) } else { gone };
+                let by = self.author(by, now);
+                let gone =
+                    if let GoneTarget::Id(id) = gone { GoneTarget::Id(self.current_id(id)) } else { gone };
                 let vouched = self.machine.bootstrap().vouch(gone, by, now);
-                self.replies.await_disk(reply, vouched);
+                self.replies.reply_after_write(reply, vouched);
             }
             Command::Forget { id, by, reply } => {
-                let forgotten = self.machine.forget(self.current_id(id), self.speaker(by, now), now);
-                self.replies.await_disk(reply, forgotten);
+                let forgotten = self.machine.forget(self.current_id(id), self.author(by, now), now);
+                self.replies.reply_after_write(reply, forgotten);
             }
             Command::Override { founders, data_loss, by, reply } => {
-                let by = self.speaker(by, now);
+                let by = self.author(by, now);
                 let founders = founders.into_iter().map(|id| self.current_id(id)).collect();
                 let cluster = self.machine.bootstrap().override_founders(&founders, data_loss, by, now);
-                self.replies.await_disk(reply, cluster);
+                self.replies.reply_after_write(reply, cluster);
             }
             Command::Reset { data_loss, by, reply } => {
-                self.reset(data_loss, self.speaker(by, now), reply);
+                self.reset(data_loss, self.author(by, now), reply);
             }
-            Command::Configure(command) => self.take_configuration(command, now),
+            Command::Configure(command) => self.handle_configure_command(command, now),
             Command::Council(command) => {
-                self.talks.take(command, &mut self.machine, &mut self.replies, now);
+                self.rpc_router.handle_command(command, &mut self.machine, &mut self.replies, now);
             }
         }
     }
@@ -138,12 +139,12 @@ impl Core {
     }
 
     /// Returns the author and timestamp for an operator directive issued now.
-    fn speaker(&self, by: Option<PersonName>, now: Instant) -> Speaker {
+    fn author(&self, by: Option<PersonName>, now: Instant) -> Author {
         let moment = Clock { instant: now, wall: self.about.started.wall_at(now) };
-        Speaker { by: by.map(SpeakerName), at_ms: moment.unix_ms() }
+        Author { by: by.map(AuthorName), at_ms: moment.unix_ms() }
     }
 
-    fn take_configuration(&mut self, command: ConfigureCommand, now: Instant) {
+    fn handle_configure_command(&mut self, command: ConfigureCommand, now: Instant) {
         match command {
             ConfigureCommand::Announce { endpoints, mut tags, reply } => {
                 let zone = self.publisher.zone_of(self.machine.me().addr());
@@ -151,22 +152,22 @@ impl Core {
                     tags.insert(key, zone);
                 }
                 let announced = self.machine.announce(endpoints, tags, now);
-                self.replies.await_turn(reply, announced);
+                self.replies.reply_after_iteration(reply, announced);
             }
             ConfigureCommand::Providers { reports, reply } => {
                 self.publisher.set_providers(reports);
-                self.follow_providers(now);
-                self.replies.await_turn(reply, ());
+                self.apply_provider_results(now);
+                self.replies.reply_after_iteration(reply, ());
             }
         }
     }
 
-    fn reset(&mut self, data_loss: DataLoss, by: Speaker, reply: Reply<NodeId, ResetRefused>) {
+    fn reset(&mut self, data_loss: DataLoss, by: Author, reply: Reply<NodeId, ResetRefused>) {
         match self.machine.bootstrap().reset((self.new_key)(), data_loss, by) {
-            Ok(founding) => {
-                self.saving.start_over(NodeRecord { epoch: self.about.epoch, founding }, Some(reply))
-            }
-            Err(refused) => self.replies.await_turn(reply, Err(NotDone::Refused(refused))),
+            Ok(record) => self
+                .persister
+                .queue_reset(NodeRecord { epoch: self.about.epoch, founding: record }, Some(reply)),
+            Err(refused) => self.replies.reply_after_iteration(reply, Err(HandleError::Refused(refused))),
         }
     }
 }
